@@ -16,7 +16,7 @@ const NEWER_FUNCTIONS: [&str; 4] =
 
 fn main() {
     println!("cargo::rerun-if-env-changed={COMMIT}");
-    let version = env::var("CARGO_PKG_VERSION").expect("cargo sets it");
+    let version = env::var("CARGO_PKG_VERSION").expect("set by Cargo");
     let release = match env::var(COMMIT).ok().filter(|commit| !commit.is_empty()).or_else(commit_of_checkout) {
         Some(commit) => format!("{version}+{commit}"),
         None => version,

@@ -256,7 +256,7 @@ mod tests {
         commands(&Cli::command(), &[], &mut found);
         assert!(found.iter().any(|(words, _)| words == "config check"));
         for (words, command) in found {
-            assert!(command.get_about().is_some(), "{words} says nothing");
+            assert!(command.get_about().is_some(), "{words} has no description");
             let help = command.get_after_help().map(ToString::to_string).unwrap_or_default();
             if command.has_subcommands() {
                 continue;
@@ -264,7 +264,7 @@ mod tests {
             let example = help.lines().find_map(|line| line.strip_prefix("Example: ")).unwrap_or_default();
             assert!(example.starts_with(&format!("postroad {words}")), "{words} has no example: {help:?}");
             let line = example.split(['>', '|']).next().unwrap_or_default();
-            let parsed = Cli::try_parse_from(shlex::split(line).expect("its quotes are closed"));
+            let parsed = Cli::try_parse_from(shlex::split(line).expect("the example has balanced quotes"));
             assert!(parsed.is_ok(), "{example}: {}", parsed.err().map(|error| error.to_string()).unwrap_or_default());
         }
     }

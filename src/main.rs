@@ -33,7 +33,7 @@ fn use_built_in_name_services() {
         // SAFETY: both strings end in a null byte and live for ever, and glibc only reads them.
         // It changes its table without a lock, but no other thread exists yet.
         let result = unsafe { __nss_configure_lookup(database.as_ptr(), services.as_ptr()) };
-        assert_eq!(result, 0, "glibc knows {database:?}, and a process that has just started has memory");
+        assert_eq!(result, 0, "configuring {database:?} fails only if glibc is out of memory");
     }
 }
 

@@ -262,7 +262,11 @@ mod tests {
         let domains: Vec<FailureDomain> = domains.map(|(host, power, network)| domain(host, power, network)).collect();
         let found = groups_of(&domains);
         assert!(found[0].is_some() && found[..4].iter().all(|group| *group == found[0]), "{found:?}");
-        assert_eq!((found[5], found[6]), (None, found[4]), "with a name missing, and equal");
+        assert_eq!(
+            (found[5], found[6]),
+            (None, found[4]),
+            "a missing name forms no group, and equal domains share one"
+        );
         assert_ne!(found[4], found[0]);
     }
 
@@ -277,7 +281,7 @@ mod tests {
             let numbers: BTreeSet<_> = found.iter().filter_map(|member| member.group).collect();
             assert_eq!(numbers.len(), 4, "{found:?}");
             assert!(found.iter().enumerate().all(|(at, member)| member.is_link == (at == place)), "{found:?}");
-            assert_eq!(found[place].related, numbers, "it shares something with each");
+            assert_eq!(found[place].related, numbers, "the bridge should be related to every group");
             let first = &found[usize::from(place == 0)];
             assert_eq!(first.related, [first.group, found[place].group].into_iter().flatten().collect(), "{found:?}");
         }

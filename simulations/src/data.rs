@@ -98,7 +98,7 @@ impl SimData {
     pub fn install(&self, workload: &Name, roots: &[DataRoot], host: Host) {
         let mut truth = self.truth();
         let roots = roots.iter().map(host::root_name).collect::<Vec<_>>();
-        assert!(truth.history.is_empty(), "a world has one workload with data");
+        assert!(truth.history.is_empty(), "a simulation supports only one workload with data");
         let (machine, rng) = truth.parts(host);
         program::install(&mut machine.disk, &roots, rng).expect("the disk is empty");
         truth.workload = Some(workload.clone());
@@ -239,7 +239,7 @@ impl SimData {
         let first = truth.rng.random::<u64>();
         let disk = &mut truth.machine(host).disk;
         let file = disk.find(&root, b"bulk").or_else(|_| disk.create(&root, b"bulk", Kind::File, b""));
-        let content = &mut disk.modify(file.expect("the root is there")).content;
+        let content = &mut disk.modify(file.expect("the root exists")).content;
         for offset in (0..bytes as u64).step_by(content::PAGE as usize) {
             content.write(offset, &(first ^ offset).to_le_bytes());
         }
@@ -281,7 +281,7 @@ impl SimData {
         truth.check_kept();
         let roots = truth.roots.clone();
         let machine = truth.machine(host);
-        assert!(machine.program.is_none(), "only the workload writes while it runs");
+        assert!(machine.program.is_none(), "the workload must be stopped for this fault");
         let disk = &mut machine.disk;
         let first = &roots[0];
         let harmed = match harm {
@@ -291,7 +291,7 @@ impl SimData {
         };
         for root in &harmed {
             for (path, _) in disk.walk(root).into_iter().skip(usize::from(harm == Harm::RootEmptied)).rev() {
-                disk.remove(root, &path).expect("a directory is empty by its turn");
+                disk.remove(root, &path).expect("children are removed before their directory");
             }
         }
         if harm == Harm::FileEdited {

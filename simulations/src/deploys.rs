@@ -79,7 +79,7 @@ impl Kind {
 
     #[must_use]
     pub fn name(self) -> Name {
-        format!("{self:?}").to_lowercase().parse().expect("the names of the kinds are valid")
+        format!("{self:?}").to_lowercase().parse().expect("valid name")
     }
 
     #[must_use]

@@ -392,7 +392,7 @@ mod tests {
             assert!(content.chunks(512).all(|sector| sector.iter().all(|byte| *byte == sector[0])));
             outcomes.insert((content.len(), content[0], content[512]));
         }
-        assert_eq!(outcomes.len(), 8, "two lengths, and each sector old or new: {outcomes:?}");
+        assert_eq!(outcomes.len(), 8, "expected 2 lengths x 2 states per sector: {outcomes:?}");
     }
 
     #[test]

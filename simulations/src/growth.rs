@@ -96,7 +96,7 @@ impl Growth {
         sleep(TAKEOVER).await;
         let is_promised = is_predicted_to_survive(&world)?;
         let name = Kind::Strict.name();
-        let before = world.replicas.running(&name).ok_or("the workload does not run")?;
+        let before = world.replicas.running(&name).ok_or("the workload is not running")?;
         for index in 0..CONTROLS {
             world.crash(index);
         }
@@ -188,7 +188,7 @@ pub(crate) async fn enrol(world: &mut World, index: usize, becomes_relay: bool) 
 }
 
 pub(crate) async fn make_relay(world: &mut World, index: usize) -> Result<(), String> {
-    let context = world.hosts[index].node.as_ref().ok_or("the node does not run")?.context();
+    let context = world.hosts[index].node.as_ref().ok_or("the node is not running")?.context();
     let advertised = Some(format!("{}:{PORT}", NAMES[index]));
     propose(world, Action::NodeRole { node: context.me, role: Role::Relay, advertised }).await?;
     until("the new role", || role::stored(context) == Role::Relay).await?;
@@ -208,7 +208,7 @@ async fn add_workload(world: &World) -> Result<(), String> {
 
 /// Whether `workload check` would predict that the workload survives the loss of all control nodes.
 fn is_predicted_to_survive(world: &World) -> Result<bool, String> {
-    let leader = world.leader().and_then(|index| world.hosts[index].node.as_ref()).ok_or("no node leads")?;
+    let leader = world.leader().and_then(|index| world.hosts[index].node.as_ref()).ok_or("there is no leader")?;
     let seen = ProblemAges::default();
     let shown = status(leader.components(), leader_facts(leader.control(), &seen), &[], &seen);
     let workload = shown.workloads.first().ok_or("no workload is shown")?;

@@ -175,7 +175,7 @@ pub fn spec(world: &World, on: &[usize], has_containers: bool) -> WorkloadSpec {
             ..Mount::default()
         };
         let mounts = [mount("web", MountOrigin::Bind, DIRECTORIES[1]), mount("worker", MountOrigin::Volume, VOLUME)];
-        program.containers.as_mut().expect("it has containers").mounts = mounts.into();
+        program.containers.as_mut().expect("the program has containers").mounts = mounts.into();
     } else {
         data.directories = DIRECTORIES.map(str::to_owned).into();
     }
@@ -192,7 +192,7 @@ pub async fn add(world: &World, spec: WorkloadSpec) -> Result<(), Refusal> {
     if spec.program.containers.is_some() {
         roots[0] = DataRoot::Volume(VOLUME.to_owned());
     }
-    let first = world.index_of(spec.on[0]).expect("it names hosts of the world");
+    let first = world.index_of(spec.on[0]).expect("the spec lists known hosts");
     world.data.install(&name(), &roots, host(first));
     let action = if spec.program.containers.is_some() {
         defining(world, name(), spec, None).await?
@@ -237,7 +237,7 @@ pub fn ownership(world: &World) -> Option<Ownership> {
 /// # Errors
 /// Fails if no node leads.
 pub fn statuses(world: &World) -> Result<Vec<WorkloadStatus>, String> {
-    let leader = world.leader().and_then(|index| world.hosts[index].node.as_ref()).ok_or("no node leads")?;
+    let leader = world.leader().and_then(|index| world.hosts[index].node.as_ref()).ok_or("there is no leader")?;
     let mut running = world.hosts.iter().filter_map(|host| host.node.as_ref());
     let asked = running.rfind(|node| node.control().group().is_some()).unwrap_or(leader);
     let seen = ProblemAges::default();

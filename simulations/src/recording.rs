@@ -62,7 +62,7 @@ pub fn play(file: &RecordingFile) -> Result<ReplayReport, String> {
         let highest = RecordingFile::VERSION;
         return Err(format!("the recording has version {found}, this program reads up to {highest}"));
     }
-    let bytes = &file.to_bytes().ok_or("the recording's bytes are no hexadecimal digits")?;
+    let bytes = &file.to_bytes().ok_or("the recording is not valid hex")?;
     match (file.behavior.as_str(), file.recording) {
         (ControlConnections::NAME, V0) => turns(v0::control::decode(bytes)),
         (DatabaseBalancer::NAME, V0) => turns(v0::database::decode(bytes)),

@@ -127,7 +127,7 @@ async fn rest(fleet: &Fleet, meter: &Meter, column: &mut Column) -> Result<(), S
     column.add("the busiest node sends, B/s", of(busiest).sent.bytes / seconds, Goal::AtMost(2_000));
     let relay = (CONTROLS..size.relays).map(|relay| of(relay).sent.bytes).max().unwrap_or_default();
     column.add("the busiest relay sends, B/s", relay / seconds, Goal::Linear);
-    let leader = fleet.world.leader().ok_or("nobody leads")?;
+    let leader = fleet.world.leader().ok_or("there is no leader")?;
     let sent = of(leader).sent;
     let received = of(leader).received;
     column.add("the leader sends and receives, B/s", (sent.bytes + received.bytes) / seconds, Goal::Linear);
@@ -140,7 +140,7 @@ async fn rest(fleet: &Fleet, meter: &Meter, column: &mut Column) -> Result<(), S
     let began = cpu_time();
     let found = status(node.components(), leader_facts(node.control(), &seen), &[], &seen);
     let took = cpu_time().saturating_sub(began);
-    let reports = leader_facts(node.control(), &seen).ok_or("the leader knows no reports")?.reports;
+    let reports = leader_facts(node.control(), &seen).ok_or("the leader has no reports")?.reports;
     let state = fleet.state()?;
     let reports: usize = reports.values().map(|report| codec::encode_at(state.level, report).len()).sum();
     column.add("the leader's state and reports, bytes", (codec::encode(&*state).len() + reports) as u64, Goal::Linear);

@@ -237,7 +237,7 @@ impl SimIngress {
             Ok(())
         };
         timeout(RESPONSE_TIMEOUT, exchange).await.unwrap_or(Err(Unanswered::Late))?;
-        let status = visit.status(&answer).expect("a connection carries only the answer to its present request");
+        let status = visit.status(&answer).expect("the response matches the current request");
         if let Some(pool) = &forwarder.http1 {
             pool.put(stream);
         }

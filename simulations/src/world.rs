@@ -142,7 +142,7 @@ pub struct HostPlan {
 pub type Enrolment = Pin<Box<dyn Future<Output = Result<NodeId, SetupError>> + Send>>;
 
 fn name(text: &str) -> Name {
-    text.parse().expect("the world's names are valid")
+    text.parse().expect("valid name")
 }
 
 impl World {
@@ -322,7 +322,7 @@ impl World {
     /// Fails if the request is rejected or no control node is running.
     pub async fn token(&mut self, role: Role, lifetime: Duration) -> Result<JoinSecret, String> {
         let secret = JoinSecret::generate(&SimEntropy::new(self.rng.random()));
-        let expires = self.control().ok_or("no control node runs")?.context().clock.wall().after(lifetime);
+        let expires = self.control().ok_or("no control node is running")?.context().clock.wall().after(lifetime);
         let action = Action::TokenCreate {
             token: secret.id(),
             verifier: VerifierBytes(secret.verifier().to_bytes()),
@@ -468,14 +468,14 @@ impl World {
     /// Fails if the node does not become a voter.
     pub async fn promote(&self, index: usize) -> Result<(), String> {
         let host = &self.hosts[index];
-        let node = host.node.as_ref().ok_or("it does not run")?;
-        let service = node.service().ok_or("it is no control node")?;
+        let node = host.node.as_ref().ok_or("the node is not running")?;
+        let service = node.service().ok_or("the node is not a control node")?;
         let authority = self.authority.as_ref().ok_or("no cluster was created")?;
         let keys = service.keys_to_certify().map_err(|refusal| refusal.to_string())?;
         let certificate = authority.certify(&keys, node.context().wall(), &SimEntropy::new(keys.node.0));
         let certificate = certificate.map_err(|error| error.to_string())?;
         service.certify(certificate).await.map_err(|refusal| refusal.to_string())?;
-        let id = host.id.ok_or("it has not joined")?;
+        let id = host.id.ok_or("the host has not joined")?;
         for _ in 0..50 {
             let leader = self
                 .hosts

@@ -189,7 +189,7 @@ fn detects_two_spares_replacing_one_replica() {
     let outages = |seed: u64| [[0, 2], [0, 1], [1, 2]].map(|controls| outage(seed, controls));
     let scenario = (1..=OUTAGE_SEEDS).flat_map(outages).find(is_found);
     let report = run(&scenario.expect("no outage found StandInOverlooked"), false);
-    assert!(report.is_good(), "without the defect: {report}");
+    assert!(report.is_good(), "without the mutation: {report}");
 }
 
 /// Asserts that the mutation is detected in a scenario whose only fault is an accident with the data. The scenario must
@@ -201,7 +201,7 @@ fn assert_found_after(accident: Accident, mutation: Mutation, by: &str) {
     let report = run(&Scenario { mutation: Some(mutation), ..scenario.clone() }, false);
     assert!(report.findings.iter().any(|finding| finding.check == by), "{report}");
     let report = run(&scenario, false);
-    assert!(report.is_good(), "without the defect: {report}");
+    assert!(report.is_good(), "without the mutation: {report}");
 }
 
 #[test]

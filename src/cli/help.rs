@@ -75,7 +75,7 @@ mod tests {
         for name in visible(&root).map(clap::Command::get_name) {
             assert_eq!(listed().filter(|listed| **listed == name).count(), 1, "add {name} to one of GROUPS");
         }
-        assert_eq!(listed().find(|name| root.find_subcommand(name).is_none()), None, "there is no such command");
+        assert_eq!(listed().find(|name| root.find_subcommand(name).is_none()), None, "GROUPS lists an unknown command");
     }
 
     #[test]

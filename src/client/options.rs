@@ -283,7 +283,7 @@ pub const fn arranged<R, const N: usize>(fields: &[Field<R>; N], order: &[&str])
         }
         place += 1;
     }
-    assert!(count == N, "an order has a place for every option");
+    assert!(count == N, "the order must list every option");
     arranged
 }
 

@@ -166,7 +166,7 @@ mod tests {
         let output = run(shell("echo yes; echo no >&2; exit 3"), place, Duration::from_secs(30)).await.unwrap();
         assert_eq!(output.status.and_then(|status| status.code()), Some(3));
         assert_eq!((output.stdout.as_str(), output.stderr.as_str()), ("yes\n", "no"));
-        assert_eq!(fs::read_dir(directory.path()).unwrap().count(), 0, "something is left");
+        assert_eq!(fs::read_dir(directory.path()).unwrap().count(), 0, "temporary files were left behind");
     }
 
     #[tokio::test]
@@ -187,7 +187,7 @@ mod tests {
     fn tail_returns_the_last_lines() {
         let directory = tempfile::tempdir().unwrap();
         let log = directory.path().join("log");
-        assert_eq!(tail(&log, 3), "", "it is not there");
+        assert_eq!(tail(&log, 3), "", "a missing file should give empty output");
         fs::write(&log, "a\nb\nc\nd\n").unwrap();
         assert_eq!(tail(&log, 2), "c\nd");
         assert_eq!(tail(&log, 9), "a\nb\nc\nd");

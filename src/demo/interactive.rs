@@ -151,7 +151,7 @@ pub async fn suggest(fleet: &Fleet, progress: &ProgressOutput) {
 /// killed this node.
 fn suggest_console(member: &Member, progress: &ProgressOutput) {
     let url = format!("http://127.0.0.1:{}", member.console);
-    let name = "demo".parse().expect("this is a name");
+    let name = "demo".parse().expect("valid name");
     match ActionFiles::within(&member.data).make_token(&name, actions::Role::Operate) {
         Ok(token) => {
             story::note(

@@ -87,7 +87,7 @@ mod tests {
             meter.progress_at(now_us);
         }
         assert_eq!(meter.longest(&meter.window_us, 520), 490);
-        assert_eq!(meter.longest(&meter.window_us, 2_510), 2_000, "it stalls");
+        assert_eq!(meter.longest(&meter.window_us, 2_510), 2_000, "an ongoing stall should count");
     }
 
     #[test]

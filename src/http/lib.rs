@@ -151,15 +151,15 @@ mod tests {
     async fn connection_closes_when_caller_aborts_at_any_stage() {
         let (reply, server) = ask("");
         assert!(timeout(LIMIT, reply).await.is_err());
-        timeout(LIMIT, server).await.expect("it closes before the head").unwrap();
+        timeout(LIMIT, server).await.expect("the connection should close before the headers").unwrap();
 
         let (reply, server) = ask(UNFINISHED);
         assert_eq!(reply.await.unwrap().status(), StatusCode::SERVICE_UNAVAILABLE);
-        timeout(LIMIT, server).await.expect("it closes after the head").unwrap();
+        timeout(LIMIT, server).await.expect("the connection should close after the headers").unwrap();
 
         let (reply, server) = ask(UNFINISHED);
         assert!(timeout(LIMIT, reply.await.unwrap().read(99)).await.is_err());
-        timeout(LIMIT, server).await.expect("it closes within the body").unwrap();
+        timeout(LIMIT, server).await.expect("the connection should close during the body").unwrap();
     }
 
     #[tokio::test(start_paused = true)]

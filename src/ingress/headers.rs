@@ -106,7 +106,7 @@ impl Origin {
 
 /// Concatenates parts of header values into one value.
 fn concatenated(parts: &[&[u8]]) -> HeaderValue {
-    HeaderValue::from_maybe_shared(bytes::Bytes::from(parts.concat())).expect("its parts are valid in a header")
+    HeaderValue::from_maybe_shared(bytes::Bytes::from(parts.concat())).expect("the parts are valid in a header")
 }
 
 /// Iterates over the elements of a list header, which may span several lines. Elements are returned as bytes, so that

@@ -138,7 +138,7 @@ mod tests {
 
     #[tokio::test]
     async fn idle_connection_retains_no_replica_read_buffers() {
-        assert!(holds_memory(|_| ()).await, "the crate copies fields now, so they may get into its table");
+        assert!(holds_memory(|_| ()).await, "the crate now copies fields, so they may be added to its table");
         assert!(!holds_memory(mark_never_indexed).await);
     }
 }

@@ -195,7 +195,7 @@ mod tests {
             let pieces = (0..seed % 11).map(|index| PIECES[((mixed >> (60 - 4 * index)) & 15) as usize]);
             let path: String = iter::once("/").chain(pieces).collect();
             let Ok(parsed) = RequestPath::parse(&path) else {
-                assert!(decode(&path).contains(".."), "seed {seed}: {path} is refused");
+                assert!(decode(&path).contains(".."), "seed {seed}: {path} was rejected");
                 continue;
             };
             let address = best(&addresses, &parsed.routed);

@@ -162,7 +162,7 @@ mod tests {
             "HOST Content-Length"
         );
         assert_eq!(names(read(b"GET / HTTP/1.1\nx-ID: 1\ncONTENT-length: 0\nX-FORWARDED-For: a\n\n")), "x-ID");
-        assert_eq!(read(b"GET / HTTP/1.1\r\nhost: a\r\n\r\n"), None, "all in lower case");
+        assert_eq!(read(b"GET / HTTP/1.1\r\nhost: a\r\n\r\n"), None, "lowercase names need no record");
     }
 
     #[test]

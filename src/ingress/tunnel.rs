@@ -196,7 +196,11 @@ mod tests {
         for cut in (0..300).chain([all.len() - 1, all.len()]) {
             let (at_client, at_replica) = closed_between(&all[..cut], &all[cut..]).await;
             let end = *ends.iter().find(|end| **end >= cut).unwrap();
-            assert!(at_client == [&all[..end], &GOING_AWAY].concat(), "at {cut}, {} bytes came", at_client.len());
+            assert!(
+                at_client == [&all[..end], &GOING_AWAY].concat(),
+                "split at {cut}: received {} bytes",
+                at_client.len()
+            );
             assert_eq!(at_replica, b"the client's Close");
         }
     }
@@ -213,7 +217,7 @@ mod tests {
         client.write_all(b"a ping").await.unwrap();
         let mut got = Vec::new();
         client.read_to_end(&mut got).await.unwrap();
-        assert!(got == frames().concat(), "{} bytes came", got.len());
+        assert!(got == frames().concat(), "received {} bytes", got.len());
     }
 
     #[tokio::test(start_paused = true)]

@@ -47,7 +47,7 @@ const QUEUE_MAX: usize = 4;
 
 /// How many reloads the report lists.
 const REPORTED_MAX: usize = 8;
-const _: () = assert!(QUEUE_MAX + 2 <= REPORTED_MAX, "the report has every reload that has not ended");
+const _: () = assert!(QUEUE_MAX + 2 <= REPORTED_MAX, "the report must fit every unfinished reload");
 
 /// A queued reload.
 #[derive(Debug)]

@@ -363,6 +363,10 @@ mod tests {
             remote_problems(&mut collector, &input);
             collector.finish().into_iter().map(|problem| problem.subject).collect::<Vec<_>>()
         });
-        assert_eq!(found, [vec![], vec!["balancer orders on n2".to_owned()]], "once it has lasted");
+        assert_eq!(
+            found,
+            [vec![], vec!["balancer orders on n2".to_owned()]],
+            "the problem should be reported once it persists"
+        );
     }
 }

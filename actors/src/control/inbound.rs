@@ -106,7 +106,7 @@ impl Default for NodeShare {
 impl NodeShare {
     /// Waits until the node may read one more page.
     pub(crate) async fn page(&self) -> SemaphorePermit<'_> {
-        self.pages.acquire().await.expect("nobody closes this semaphore")
+        self.pages.acquire().await.expect("the semaphore is never closed")
     }
 
     /// Waits until a node with version `have` may get a snapshot, because each one is built and signed individually.
@@ -160,15 +160,19 @@ mod tests {
     fn proposals_are_serialized_and_rate_limited_per_node() {
         let share = NodeShare::default();
         let first = share.propose(at(0)).unwrap();
-        assert_eq!(share.propose(at(0)).unwrap_err().code, code::TOO_MANY, "one is under way");
+        assert_eq!(share.propose(at(0)).unwrap_err().code, code::TOO_MANY, "a proposal is already in progress");
         drop(first);
         for _ in 1..PROPOSALS_PER_NODE_MAX {
             drop(share.propose(at(1)).unwrap());
         }
         assert_eq!(share.propose(at(59)).unwrap_err().code, code::TOO_MANY);
-        assert!(share.has_proposed_recently(at(59)), "a new connection does not start over");
+        assert!(share.has_proposed_recently(at(59)), "reconnecting must not reset the limit");
         drop(share.propose(at(60)).unwrap());
-        assert_eq!(share.propose(at(60)).unwrap_err().code, code::TOO_MANY, "only the first is a minute ago");
+        assert_eq!(
+            share.propose(at(60)).unwrap_err().code,
+            code::TOO_MANY,
+            "only the first proposal has left the window"
+        );
         assert!(!share.has_proposed_recently(at(120)));
     }
 }

@@ -67,7 +67,7 @@ pub(super) fn children(health: &Arc<Health>) -> Vec<ChildSpec> {
 pub(super) fn view_event(addresses: &BTreeSet<SocketAddr>) -> prober::Event {
     let mut view = HealthView { period_seconds: INGRESS_PROBE_INTERVAL.as_secs(), ..HealthView::default() };
     for (number, address) in addresses.iter().enumerate() {
-        let name: Name = format!("ingress-{number}").parse().expect("a word and a number make a name");
+        let name: Name = format!("ingress-{number}").parse().expect("a word plus a number is a valid name");
         let address = address.to_string();
         let target = Target { changed: Version(0), address, probe: ProbeSpec::default(), is_own: false, front: None };
         view.targets.insert(name, target);

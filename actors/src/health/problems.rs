@@ -315,6 +315,6 @@ mod tests {
         assert_eq!(found(&[Some(3)]), ends_in(3));
         assert_eq!(found(&[Some(1), Some(3), Some(80)]), ends_in(3));
         assert_eq!(found(&[Some(0), Some(80), None]), None);
-        assert_eq!(found(&[Some(0), None]), None, "it has no certificate for the other one");
+        assert_eq!(found(&[Some(0), None]), None, "the second prober saw no certificate");
     }
 }

@@ -45,9 +45,9 @@ mod tests {
     fn delayed_snapshots_are_ignored_until_a_later_one_confirms_them() {
         let mut time = LeaderTime::default();
         for (what, second, issued, expected) in [
-            ("the first", 0, 1_000, 1_000),
+            ("the first snapshot", 0, 1_000, 1_000),
             ("delayed by a freeze", 80, 1_060, 1_080),
-            ("the same from the other control node", 81, 1_060, 1_081),
+            ("the same snapshot from another control node", 81, 1_060, 1_081),
             ("on time again", 120, 1_120, 1_120),
             ("a leader with a slower clock", 180, 1_150, 1_180),
             ("confirmed", 240, 1_210, 1_210),

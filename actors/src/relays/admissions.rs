@@ -197,7 +197,7 @@ mod tests {
             admissions.put(MonotonicTime::ZERO, RELAY, [admission(1, 2)]);
         });
         admissions.wait(admission(1, 3)).await;
-        assert!(admissions.inner().of.is_empty(), "nothing is left of a consumer without admissions");
+        assert!(admissions.inner().of.is_empty(), "empty consumer entries should be removed");
     }
 
     #[test]
@@ -211,7 +211,7 @@ mod tests {
         );
         assert!(!admissions.take(&admission(1, 0)));
         assert!(admissions.take(&admission(1, 1)));
-        assert!(admissions.take(&admission(2, 0)), "another's are not touched");
+        assert!(admissions.take(&admission(2, 0)), "other consumers must not be affected");
     }
 
     #[test]
@@ -223,7 +223,7 @@ mod tests {
             admissions.put(MonotonicTime::ZERO, RELAY, (0..flood).map(|tunnel| admission(consumer, tunnel)));
         }
         assert_eq!(admissions.inner().of[&RELAY].values().map(ConsumerAdmissions::len).sum::<usize>(), ADMISSIONS_MAX);
-        assert!(admissions.take(&admission(99, 0)), "it was the oldest, and its consumer's only one");
+        assert!(admissions.take(&admission(99, 0)), "a consumer's only admission must not be evicted");
     }
 
     #[test]
@@ -232,7 +232,10 @@ mod tests {
         admissions.put(MonotonicTime::ZERO, RELAY, [admission(1, 0)]);
         assert!(admissions.expects_stream(MonotonicTime::ZERO, NodeId(1)));
         assert!(!admissions.expects_stream(MonotonicTime::ZERO, NodeId(2)));
-        assert!(!admissions.expects_stream(after(ADMISSION_FRESH), NodeId(1)), "its stream would have come");
+        assert!(
+            !admissions.expects_stream(after(ADMISSION_FRESH), NodeId(1)),
+            "a stale admission should expect no stream"
+        );
         admissions.put(after(ADMISSION_TTL), RELAY, [admission(1, 1)]);
         assert!(!admissions.take(&admission(1, 0)));
         assert!(admissions.take(&admission(1, 1)));
@@ -247,7 +250,11 @@ mod tests {
         admissions.put(MonotonicTime::ZERO, RELAY, (0..32).map(|tunnel| admission(1, tunnel)));
         assert!((0..32).all(|tunnel| admissions.take(&admission(1, tunnel))));
         admissions.put(after(ADMISSION_TTL), RELAY, [admission(1, 0)]);
-        assert_eq!(admissions.inner().of.keys().copied().collect::<Vec<_>>(), [RELAY], "the others have expired");
+        assert_eq!(
+            admissions.inner().of.keys().copied().collect::<Vec<_>>(),
+            [RELAY],
+            "the other admissions should have expired"
+        );
     }
 
     #[test]

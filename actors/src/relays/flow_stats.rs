@@ -90,7 +90,7 @@ mod tests {
         let counts = RefusalCounts::default();
         assert!(counts.count(FlowSide::Consumer, code::PATH_ABSENT));
         assert!(!counts.count(FlowSide::Consumer, code::PATH_ABSENT));
-        assert!(counts.count(FlowSide::Target, code::PATH_ABSENT), "another end's");
+        assert!(counts.count(FlowSide::Target, code::PATH_ABSENT), "each side is counted separately");
         assert!(!counts.count(FlowSide::Consumer, code::PATH_ABSENT));
         assert_eq!(counts.end_burst(FlowSide::Consumer, code::PATH_ABSENT), 2);
         assert!(counts.count(FlowSide::Consumer, code::PATH_ABSENT));

@@ -213,7 +213,7 @@ mod tests {
         });
         assert_eq!(overview, expected);
         add_new_names("/api/console/overview", &mut overview);
-        assert_eq!(overview, expected, "an answer of this release is read as it is");
+        assert_eq!(overview, expected, "a current response must not be changed");
         let mut status = json!({ "circuits": [{}] });
         add_old_names("/api/status", &mut status, Some(1_200));
         assert_eq!(status["circuits"][0], json!({ "packet_bytes": 1_200, "packet_words": PACKET_TEXT }));

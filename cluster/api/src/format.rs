@@ -160,7 +160,7 @@ mod tests {
     fn numbers_are_compact_and_zero_is_shown_as_a_dot() {
         assert_eq!([999, 84_500, 1_250_000, 3_000_000_000].map(nanoseconds), ["<1 µs", "84 µs", "1.2 ms", "3 s"]);
         assert_eq!([0, 128, 8_192].map(microseconds), ["<1 µs", "128 µs", "8.1 ms"]);
-        assert_eq!(microseconds(u64::MAX), "213503 d", "the display limit");
+        assert_eq!(microseconds(u64::MAX), "213503 d", "the largest value should be formatted");
         assert_eq!([0.0, 2.04, 1_234.4].map(rate), ["·", "2.0", "1,234"]);
         assert_eq!([0.0, 0.000_2, 0.025, 0.8].map(percent), ["·", "<0.1", "2.5", "80"]);
         assert_eq!([0, 12_345].map(nonzero), ["·", "12,345"]);

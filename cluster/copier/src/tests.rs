@@ -148,7 +148,11 @@ async fn released_format_encoding_is_stable() {
     lines.add_bytes("block_size", &BLOCK.to_le_bytes());
 
     let (_comment, released) = include_str!("tests/format_1.txt").split_once('\n').unwrap();
-    assert!(lines.0 == released, "other bytes need another FORMAT, and this one must still be read:\n{}", lines.0);
+    assert!(
+        lines.0 == released,
+        "a change of bytes needs a new FORMAT, and the current format must stay readable:\n{}",
+        lines.0
+    );
 }
 
 #[test]
@@ -203,7 +207,11 @@ fn catalog_rename_and_restore_encodings_are_stable() {
     lines.add_bytes("content", &state.content());
 
     let (_comment, pinned) = include_str!("tests/format_1_added.txt").split_once('\n').unwrap();
-    assert!(lines.0 == pinned, "other bytes need another FORMAT, and this one must still be read:\n{}", lines.0);
+    assert!(
+        lines.0 == pinned,
+        "a change of bytes needs a new FORMAT, and the current format must stay readable:\n{}",
+        lines.0
+    );
 }
 
 #[test]

@@ -391,7 +391,7 @@ mod tests {
         assert_eq!(decode(&encode_at(Level(1), &full)), Ok(Levelled(0, Part(vec![3], None), 7)));
         assert!(fits(Level(2), &full) && !fits(Level(1), &full));
         assert!(fits(Level(1), &Levelled(0, Part::default(), 7)));
-        assert_eq!(level_in_scope(false), Level::NEWEST, "the scope ends with the message");
+        assert_eq!(level_in_scope(false), Level::NEWEST, "the level should be reset after the message");
     }
 
     #[test]

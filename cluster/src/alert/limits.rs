@@ -18,7 +18,7 @@ pub const OBSERVED_PER_NODE_MAX: usize = 500;
 /// Maximum number of problems described in an alert message, most severe first, so that it fits on a phone screen.
 /// Additional problems are only counted.
 pub const ALERT_PROBLEMS_MAX: usize = 10;
-const _: () = assert!(2 * OPEN_PER_NODE_MAX <= ALERT_PROBLEMS_MAX, "no node fills an alert");
+const _: () = assert!(2 * OPEN_PER_NODE_MAX <= ALERT_PROBLEMS_MAX, "one node must not be able to fill an alert");
 
 /// Maximum number of alert messages queued for delivery. Even a cluster with problems produces only a few per hour, and
 /// old messages are not useful.

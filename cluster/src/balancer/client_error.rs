@@ -200,7 +200,7 @@ mod tests {
         assert_eq!(refusal.begin(), Step::End(wanted.to_vec()));
         assert_eq!(refusal.wanted(), 0);
         let mut french = ClientError::new(Protocol::Mysql, Port::Ro, Language::Fr);
-        let Step::End(bytes) = french.begin() else { panic!("nothing is to be read first") };
+        let Step::End(bytes) = french.begin() else { panic!("expected an immediate reply") };
         assert_eq!(&bytes[7..], "aucun nœud disponible pour les connexions RO".as_bytes());
         assert_eq!(usize::from(bytes[0]), bytes.len() - 4, "the length counts bytes, not characters");
     }
@@ -230,7 +230,7 @@ mod tests {
         }
         let twice = [request(SSL), request(SSL)].concat();
         assert_eq!(give(&mut postgres(), &twice, usize::MAX), [Step::Reply(b"N".to_vec()), nothing.clone()]);
-        assert_eq!(postgres().take(&[0; 9]), nothing, "more than was wanted");
+        assert_eq!(postgres().take(&[0; 9]), nothing, "more bytes were passed than requested");
     }
 
     proptest! {

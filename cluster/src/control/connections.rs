@@ -341,12 +341,12 @@ mod tests {
         };
         let mut control = ControlConnections::new(NodeId(20));
         on(&mut control, Event::ControlNodes { addresses: addresses(1..=3) });
-        assert!(!report_removed(&mut control, 1, true), "one of three");
+        assert!(!report_removed(&mut control, 1, true), "one of three is not a majority");
         assert!(!report_removed(&mut control, 2, false));
         assert!(report_removed(&mut control, 3, true));
         let mut removed = ControlConnections::new(NodeId(1));
         on(&mut removed, Event::ControlNodes { addresses: addresses(1..=2) });
-        assert!(report_removed(&mut removed, 2, true), "a removed control node does not ask itself");
+        assert!(report_removed(&mut removed, 2, true), "a removed control node does not count itself");
     }
 
     #[test]

@@ -338,19 +338,19 @@ mod tests {
         let mut leader = Leader::default();
         let waits = [Effect::DrainTimerAfter { relay: NodeId(2), after_ms: 600_000 }];
         assert_eq!(at(&mut leader, WallTime(1_000), agreed.clone()), waits);
-        assert_eq!(at(&mut leader, WallTime(1_001), agreed), [], "the same state starts no new timer");
+        assert_eq!(at(&mut leader, WallTime(1_001), agreed), [], "an unchanged state must not start a timer");
         let timer = || Event::DrainTimer { relay: NodeId(2) };
-        assert_eq!(at(&mut leader, ends, timer()), [], "it is not the leader");
+        assert_eq!(at(&mut leader, ends, timer()), [], "only the leader should act");
         let waits = Effect::DrainTimerAfter { relay: NodeId(2), after_ms: 590_000 };
         assert_eq!(
             at(&mut leader, WallTime(11_000), Event::LeadershipChanged { term: Some(1) })[0],
             waits,
-            "it may become the leader"
+            "a new leader should start the timer"
         );
-        assert_eq!(at(&mut leader, WallTime(11_000), timer()), [waits], "too early");
+        assert_eq!(at(&mut leader, WallTime(11_000), timer()), [waits], "the deadline has not passed yet");
         let propose = |action| [Effect::Propose { action: Box::new(action), relay: None }];
         let nothing = Action::AuditDrainEnded { relay: NodeId(2), began: Version(7), circuits: 0, flows: 0 };
-        assert_eq!(at(&mut leader, ends, timer()), propose(nothing), "nothing was left");
+        assert_eq!(at(&mut leader, ends, timer()), propose(nothing), "no circuits or flows remained");
         let loads = BTreeMap::from([(NodeId(2), RelayLoad { circuits: 1, flows: 3 })]);
         for from in [1, 3] {
             let report = FleetReport { loads: loads.clone(), ..FleetReport::default() };
@@ -371,7 +371,7 @@ mod tests {
         let strangers = BTreeMap::new();
         let settled = Event::StateChanged { version, nodes, relays, strangers, drains };
         assert_eq!(at(&mut leader, ends, settled), []);
-        assert_eq!(at(&mut leader, ends, timer()), [], "it is recorded");
+        assert_eq!(at(&mut leader, ends, timer()), [], "the drain was already audited");
     }
 
     // A relay is pending until a node has reached it.
@@ -389,12 +389,12 @@ mod tests {
         assert_eq!(
             on(&mut leader, Event::Reported { from: NodeId(2), report: Box::new(report(2, Ok(10))) }),
             [],
-            "its own report"
+            "a relay's own report does not count"
         );
         assert_eq!(
             on(&mut leader, Event::Reported { from: NodeId(9), report: Box::new(report(2, Ok(10))) }),
             [],
-            "a stranger's"
+            "an unknown node's report does not count"
         );
         let effects = on(&mut leader, Event::Reported { from: NodeId(3), report: Box::new(report(2, Ok(4_100))) });
         let [Effect::Propose { action, relay: Some(NodeId(2)) }, Effect::AddLearner { .. }] = &effects[..] else {
@@ -405,7 +405,7 @@ mod tests {
         assert_eq!(
             on(&mut leader, Event::Reported { from: NodeId(3), report: Box::new(report(2, Ok(4_000))) }),
             [],
-            "in progress"
+            "a proposal is already in progress"
         );
     }
 
@@ -424,8 +424,8 @@ mod tests {
         on(&mut leader, Event::LeadershipChanged { term: Some(1) });
         on(&mut leader, at(5, true));
         on(&mut leader, Event::Reported { from: NodeId(1), report: Box::new(by(5)) });
-        assert_eq!(on(&mut leader, at(7, false)), [], "that was its former address");
-        assert_eq!(on(&mut leader, at(8, false)), [], "it is pending since version 7");
+        assert_eq!(on(&mut leader, at(7, false)), [], "the report was about the old address");
+        assert_eq!(on(&mut leader, at(8, false)), [], "the relay has been pending since version 7");
         assert_eq!(on(&mut leader, Event::Reported { from: NodeId(1), report: Box::new(by(6)) }), []);
         assert_eq!(on(&mut leader, Event::Reported { from: NodeId(1), report: Box::new(by(7)) }).len(), 1);
     }
@@ -442,15 +442,15 @@ mod tests {
     fn a_control_node_that_has_reported_becomes_a_learner() {
         let mut leader = Leader::default();
         on(&mut leader, Event::LeadershipChanged { term: Some(1) });
-        assert_eq!(on(&mut leader, agreed(&[])), [], "it has not reported");
+        assert_eq!(on(&mut leader, agreed(&[])), [], "the node has not reported yet");
         let learn = [Effect::AddLearner { node: NodeId(3), address: "c3:9443".into() }];
         assert_eq!(
             on(&mut leader, Event::Reported { from: NodeId(3), report: Box::new(FleetReport::default()) }),
             learn
         );
-        assert_eq!(on(&mut leader, agreed(&[])), [], "one at a time");
+        assert_eq!(on(&mut leader, agreed(&[])), [], "only one request may be in flight");
         on(&mut leader, Event::LearnerAdded { node: NodeId(3) });
-        assert_eq!(on(&mut leader, agreed(&[])), learn, "and again, if it is still none");
+        assert_eq!(on(&mut leader, agreed(&[])), learn, "should retry while the node is not a learner");
     }
 
     #[test]

@@ -153,10 +153,10 @@ mod tests {
         for (what, marks, responds, is_running, expected) in [
             ("cut off", vec!["+-+", "-++", "+++"], false, true, Some((5, 3))),
             ("only the follower cannot connect", vec!["+++", "-++", "+++"], true, true, Some((25, 3))),
-            ("it has just died", vec!["+-+", "+++", "+++"], false, false, None),
-            ("its disk is stalled", vec!["+++", "+++", "+++"], false, true, None),
+            ("the follower has just died", vec!["+-+", "+++", "+++"], false, false, None),
+            ("the follower's disk is stalled", vec!["+++", "+++", "+++"], false, true, None),
             ("a pair of followers", vec!["+++", "++-", "+-+"], true, true, None),
-            ("nobody reaches all", vec!["+-++", "-+++", "+++-", "++-+"], false, true, None),
+            ("no node reaches all others", vec!["+-++", "-+++", "+++-", "++-+"], false, true, None),
         ] {
             let reports = reports(&marks);
             let paths = Paths((1..).map(NodeId).zip(&reports).collect());

@@ -233,16 +233,16 @@ mod tests {
         let nothing = Effect::Publish { routes: BTreeMap::new(), servers: BTreeMap::new() };
         let mut responder = Responder::default();
         for (what, event, expected) in [
-            ("it answers last", started(), vec![resolve(), publish(&[]), own(), later(), Effect::Answer]),
+            ("the response comes last", started(), vec![resolve(), publish(&[]), own(), later(), Effect::Answer]),
             ("one look-up at a time", Event::RefreshTimer, vec![own(), later()]),
             ("found", found(&[1, 2]), vec![Effect::Readdress { server: name("one"), addresses: ips(&[1, 2]) }]),
-            ("asked again", Event::RefreshTimer, vec![resolve(), own(), later()]),
+            ("the lookup is repeated", Event::RefreshTimer, vec![resolve(), own(), later()]),
             ("the resolver fails", failed, vec![Effect::WarnUnresolved { host: host(), why: "down".into() }]),
             ("a bad address is left out", Event::Routes { routes: routes(&[1]) }, vec![publish(&[2])]),
-            ("unless all are bad", Event::Routes { routes: routes(&[1, 2]) }, vec![publish(&[1, 2])]),
+            ("all addresses are bad", Event::Routes { routes: routes(&[1, 2]) }, vec![publish(&[1, 2])]),
             ("a restart", started(), vec![publish(&[1, 2]), resolve(), own(), later(), Effect::Answer]),
-            ("no news", found(&[1, 2]), vec![]),
-            ("the server goes", Event::Routes { routes: BTreeMap::new() }, vec![nothing]),
+            ("an unchanged result", found(&[1, 2]), vec![]),
+            ("the server is removed", Event::Routes { routes: BTreeMap::new() }, vec![nothing]),
             ("a late result", found(&[3]), vec![]),
         ] {
             if event == started() {

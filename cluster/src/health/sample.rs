@@ -106,7 +106,7 @@ mod tests {
     // `postgresql_probes_are_rarely_logged_and_fail_while_sessions_are_rejected`.
     #[test]
     fn every_server_has_enough_probers_of_each_zone() {
-        assert_eq!(probers(30, 3, "fra").len(), 29, "all but its own node");
+        assert_eq!(probers(30, 3, "fra").len(), 29, "expected every node except the server's own");
         for (zones, expected) in [(1, 10), (3, 10), (4, 12), (8, 24)] {
             for server in ["fra", "ams", "nyc-1", "nyc-2"] {
                 let chosen = probers(200, zones, server);

@@ -93,7 +93,7 @@ fn the_certificate_is_renewed_at_half_of_its_life() {
     assert_eq!(on(&mut node, 0, Event::Started), [Effect::RenewAfter { after_ms: 96 * hour }]);
     assert_eq!(on(&mut node, 95 * hour, Event::RenewTimer), [Effect::RenewAfter { after_ms: hour }]);
     assert_eq!(on(&mut node, 96 * hour, Event::RenewTimer), [Effect::Renew]);
-    assert_eq!(on(&mut node, 96 * hour, Event::RenewTimer), [], "one at a time");
+    assert_eq!(on(&mut node, 96 * hour, Event::RenewTimer), [], "only one request may be in flight");
     let failed = on(&mut node, 96 * hour, Event::RenewFailed { reason: "no control node answers".into() });
     assert!(matches!(failed[..], [Effect::RenewAfter { after_ms }] if after_ms <= 200));
     assert_eq!(on(&mut node, 97 * hour, Event::RenewTimer), [Effect::Renew]);
@@ -133,9 +133,9 @@ fn a_changed_configuration_is_proposed_until_the_cluster_has_it() {
     let effects = on(&mut node, 0, Event::Snapshot { accepted: relay_at(1, "old:9443", &agreed) });
     let whole = FailureDomain { power: Some(name("feed-a")), ..host("rack-7") };
     let propose = Effect::Describe { description: Description { domain: whole.clone(), ..configured } };
-    assert_eq!(effects.last(), Some(&propose), "what is not configured stays as it is");
+    assert_eq!(effects.last(), Some(&propose), "unconfigured fields should be preserved");
     let again = on(&mut node, 0, Event::Snapshot { accepted: relay_at(2, "old:9443", &agreed) });
-    assert!(!again.contains(&propose), "one at a time");
+    assert!(!again.contains(&propose), "only one request may be in flight");
     assert!(matches!(on(&mut node, 0, Event::DescribeFailed)[..], [Effect::DescribeAfter { .. }]));
     assert_eq!(on(&mut node, 0, Event::DescribeTimer), std::slice::from_ref(&propose));
     assert_eq!(on(&mut node, 0, Event::Described), []);

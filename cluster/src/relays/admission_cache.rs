@@ -183,8 +183,8 @@ mod tests {
         let got: Vec<Option<TunnelId>> = taken.iter().map(|taken| taken.tunnel).collect();
         assert_eq!(got, (0..4).map(|number| Some(TunnelId(number))).collect::<Vec<_>>());
         let orders: Vec<Option<usize>> = taken.iter().map(|taken| taken.request.map(|order| order.tunnels)).collect();
-        assert_eq!(orders, [None, Some(6), None, None], "half of it is left");
-        assert_eq!(cache.take(at(40), VIA).tunnel, None, "a flow requests its own rather than wait for a batch");
+        assert_eq!(orders, [None, Some(6), None, None], "should request a batch when half is left");
+        assert_eq!(cache.take(at(40), VIA).tunnel, None, "a flow should not wait for a pending batch");
     }
 
     #[test]
@@ -203,7 +203,7 @@ mod tests {
             kept = cache.0.values().map(|admissions| admissions.tunnels.len()).sum();
             assert!(kept <= ADMISSION_CACHE_MAX, "{kept}");
         }
-        assert!(kept > 0, "and something is kept");
+        assert!(kept > 0, "some tunnels should be cached");
         cache.take(at(5_000), VIA);
         cache.take(at(5_000), VIA);
         assert_eq!(cache.0.len(), 1, "unused links are evicted");
@@ -214,13 +214,13 @@ mod tests {
         let mut cache = busy();
         cache.insert(VIA, tunnels(0..4), at(1_010));
         assert_eq!(cache.take(at(1_009), VIA).tunnel, Some(TunnelId(0)));
-        assert_eq!(cache.take(at(1_010), VIA).tunnel, None, "too old, though the link is busy");
+        assert_eq!(cache.take(at(1_010), VIA).tunnel, None, "tunnels should expire even on a busy link");
         for other in [AdmissionKey { relay: NodeId(8), ..VIA }, AdmissionKey { generation: Generation(2), ..VIA }] {
             let mut cache = busy();
             cache.insert(other, tunnels(0..4), at(1_010));
-            assert_eq!(cache.take(at(20), VIA).tunnel, None, "another relay");
+            assert_eq!(cache.take(at(20), VIA).tunnel, None, "tunnels for another relay or route must not be used");
             cache.insert(VIA, tunnels(0..4), at(1_010));
-            assert_eq!(cache.take(at(30), other), asks(None), "it starts over");
+            assert_eq!(cache.take(at(30), other), asks(None), "the cache should be reset");
             assert_eq!(cache.take(at(40), VIA).tunnel, None);
         }
     }
@@ -249,7 +249,7 @@ mod tests {
                 }
             }
             let vain = ordered - used;
-            assert!(vain * 4 <= 2_000, "{vain} in vain, {used} used at {pause_ms} ms");
+            assert!(vain * 4 <= 2_000, "{vain} wasted, {used} used at {pause_ms} ms");
             assert!(pause_ms > 200 || used > 1_500, "{used} used at {pause_ms} ms");
         }
     }

@@ -300,14 +300,18 @@ mod tests {
         let three = paths(&[(1, 10), (2, 12), (3, 11)]);
         assert_eq!(chosen(&[], &three, 2), [1, 3]);
         assert_eq!(chosen(&[], &three, 8), [1, 2, 3]);
-        assert_eq!(chosen(&[1, 2], &three, 2), [1, 2], "those that take them keep them");
-        assert_eq!(chosen(&[], &paths(&[(1, 10), (2, 30)]), 2), [1], "a far one is a spare");
+        assert_eq!(chosen(&[1, 2], &three, 2), [1, 2], "assigned relays should stay assigned");
+        assert_eq!(chosen(&[], &paths(&[(1, 10), (2, 30)]), 2), [1], "a distant relay should only be a spare");
         for (closest, other, count) in [(100, 120, 2), (100, 121, 1), (5, 8, 2), (5, 9, 1)] {
-            assert_eq!(chosen(&[], &paths(&[(1, closest), (2, other)]), 2).len(), count, "within 20 % or 3 ms");
+            assert_eq!(
+                chosen(&[], &paths(&[(1, closest), (2, other)]), 2).len(),
+                count,
+                "the tolerance is 20% or 3 ms"
+            );
         }
-        assert_eq!(chosen(&[1], &paths(&[(1, 100), (2, 75)]), 1), [1], "25 % closer");
-        assert_eq!(chosen(&[1], &paths(&[(1, 100), (2, 69)]), 1), [2], "31 % and 31 ms closer");
-        assert_eq!(chosen(&[1], &paths(&[(1, 8), (2, 4)]), 1), [1], "4 ms closer");
+        assert_eq!(chosen(&[1], &paths(&[(1, 100), (2, 75)]), 1), [1], "25% closer is not enough to switch");
+        assert_eq!(chosen(&[1], &paths(&[(1, 100), (2, 69)]), 1), [2], "31% and 31 ms closer should switch");
+        assert_eq!(chosen(&[1], &paths(&[(1, 8), (2, 4)]), 1), [1], "4 ms closer is not enough to switch");
         assert_eq!(chosen(&[1, 2], &BTreeMap::new(), 2), [1, 2], "without measurements nothing changes");
     }
 
@@ -383,7 +387,7 @@ mod tests {
         let two = [candidate(1, 10, None, 5), candidate(2, 11, None, 4)];
         assert_eq!(why(&two), Some((2, CircuitChoiceReason::Fewest { of: 2 })));
         let far = [candidate(1, 10, None, 500), candidate(2, 40, None, 0)];
-        assert_eq!(why(&far), Some((1, CircuitChoiceReason::Only)), "a far one does not count");
+        assert_eq!(why(&far), Some((1, CircuitChoiceReason::Only)), "a distant relay should be ignored");
         let drains = [candidate(1, 10, Some(RelayExclusion::Drains), 0), candidate(2, 40, None, 9)];
         assert_eq!(why(&drains), Some((2, CircuitChoiceReason::Only)));
         let none =
@@ -424,7 +428,7 @@ mod tests {
             four.get_mut(&NodeId(relay)).unwrap().is_local = true;
         }
         assert_eq!([1, 2, 3].map(|spread| chosen(&[], &four, spread)), [vec![3], vec![1, 3], vec![1, 2, 3]]);
-        assert_eq!(chosen(&[2, 4], &four, 2), [2, 4], "that relay keeps its role through jitter too");
+        assert_eq!(chosen(&[2, 4], &four, 2), [2, 4], "jitter must not unassign the non-control relay");
     }
 
     #[test]
@@ -436,7 +440,7 @@ mod tests {
             assignment.update(paths, 2);
             assignment.chosen().iter().map(|relay| relay.0).collect::<Vec<u64>>()
         };
-        assert_eq!([&one; 3].map(&mut check), [vec![], vec![], vec![1]], "three checks in a row must find the same");
+        assert_eq!([&one; 3].map(&mut check), [vec![], vec![], vec![1]], "three consecutive checks must agree");
         for _ in 0..10 {
             assert_eq!((check(&both), check(&one)), (vec![1], vec![1]));
         }

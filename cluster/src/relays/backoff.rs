@@ -147,24 +147,21 @@ mod tests {
         assert_eq!(
             refusals.refused(at(100_000), RELAY, LINK, code::ENDPOINT_RESTARTING),
             None,
-            "the target is to blame"
+            "a target error must not penalize the relay"
         );
         assert!(!is_refusing(&refusals, 101_000));
         for round in 0..10_u64 {
             refusals.refused(at(200_000 + round * 310_000), RELAY, LINK, code::OTHER);
         }
         assert_eq!(refusals.reason(at(200_000 + 9 * 310_000 + 299_999), RELAY, LINK), Some(code::OTHER));
-        assert!(!is_refusing(&refusals, 200_000 + 9 * 310_000 + 300_000), "5 min at most");
+        assert!(!is_refusing(&refusals, 200_000 + 9 * 310_000 + 300_000), "the backoff is capped at 5 min");
     }
 
     // Regardless of the number of tunnels, a rejecting relay is tried once per second until it admits one.
     #[test]
     fn attempts_on_a_rejecting_relay_are_rate_limited() {
         let mut refusals = RelayBackoff::default();
-        assert!(
-            (0..5).all(|ms| refusals.allow_attempt(at(ms), RELAY, LINK)),
-            "one that does not refuse, without limit"
-        );
+        assert!((0..5).all(|ms| refusals.allow_attempt(at(ms), RELAY, LINK)), "a healthy relay is not rate limited");
         refusals.refused(at(0), RELAY, LINK, code::POLICY_EXPIRED);
         let mut asked = Vec::new();
         for ms in (0..5_000).step_by(50) {
@@ -178,7 +175,10 @@ mod tests {
             refusals.allow_attempt(at(4_100), RELAY, LinkId(2)) && refusals.allow_attempt(at(4_100), NodeId(2), LINK)
         );
         refusals.admitted(RELAY, LINK);
-        assert!((4_100..4_200).all(|ms| refusals.allow_attempt(at(ms), RELAY, LINK)), "all of them, once it admits");
+        assert!(
+            (4_100..4_200).all(|ms| refusals.allow_attempt(at(ms), RELAY, LINK)),
+            "an admission should lift the rate limit"
+        );
     }
 
     #[test]
@@ -191,7 +191,7 @@ mod tests {
         assert_eq!(
             refusals.refused(at(3_600_000), RELAY, LINK, code::RELAY_STALE),
             Some(RefusalLog::First),
-            "an hour later"
+            "logging should reset after an hour"
         );
     }
 

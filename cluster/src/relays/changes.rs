@@ -202,7 +202,7 @@ mod tests {
         assert!(begun.contains(&Change::PeerStart { peer: NodeId(5) }));
         assert!(begun.iter().any(|change| matches!(change, Change::LinkStart { link: LinkId(1), .. })));
         assert!(begun.iter().any(|change| matches!(change, Change::Endpoints { wanted } if wanted.len() == 1)));
-        assert_eq!(changes(ME, Some(first), first), [], "equal content changes nothing");
+        assert_eq!(changes(ME, Some(first), first), [], "identical content should cause no changes");
 
         let relays_2 = relays("fra:1", false);
         let links_2 = links(2);

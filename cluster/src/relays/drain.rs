@@ -211,13 +211,13 @@ mod tests {
         let moving = at(&[(1, 20, 4), (2, 21, 4), (9, 20, 0)], &[1, 2, 9], 1_500);
         assert_eq!((moving.phase, moving.flows, moving.circuits), (Phase::Moving, 4, 1));
         let lying = at(&[(1, 20, 4), (2, 21, u64::MAX - 3), (9, 20, 0)], &[1, 2, 9], 1_500);
-        assert_eq!(lying.phase, Phase::Moving, "no sum wraps to nothing");
+        assert_eq!(lying.phase, Phase::Moving, "the sum must not overflow to zero");
         let late = at(&[(1, 20, 4), (2, 21, 4), (9, 20, 0)], &[1, 2, 9], 601_000);
         assert_eq!(late.phase, Phase::Disconnecting);
         let gone = at(&[(1, 20, 4), (2, 21, 0), (9, 20, 0)], &[2, 9], 1_500);
-        assert_eq!(gone.phase, Phase::Over, "absent nodes hold nothing up");
+        assert_eq!(gone.phase, Phase::Over, "offline nodes must not block the drain");
         for list in [&[(1, 20, 0)][..], &[(1, 20, 0), (9, 19, 0)]] {
-            assert_eq!(at(list, &[1, 9], 1_500).phase, Phase::Pending, "the relay does not know of it");
+            assert_eq!(at(list, &[1, 9], 1_500).phase, Phase::Pending, "the relay has not seen the drain yet");
         }
     }
 }

@@ -297,12 +297,12 @@ mod tests {
         assert_eq!(at(Some(&*known), 2, 1, 2, false), RouteState::Live);
         assert_eq!(at(Some(&*known), 2, 1, 3, false), RouteState::Ahead);
         assert_eq!(at(None, 2, 1, 1, false), RouteState::Ahead);
-        assert_eq!(at(Some(&*known), 2, 1, 1, false), RouteState::Gone, "an older route");
-        assert_eq!(at(Some(&*known), 2, 1, 2, true), RouteState::Gone, "revoked, though the snapshot has it");
+        assert_eq!(at(Some(&*known), 2, 1, 1, false), RouteState::Gone, "an older route should be gone");
+        assert_eq!(at(Some(&*known), 2, 1, 2, true), RouteState::Gone, "a revocation overrides the snapshot");
         assert_eq!(at(None, 2, 1, 1, true), RouteState::Gone);
         assert_eq!(at(Some(&*known), 2, 9, 2, false), RouteState::Unlisted, "another's");
-        assert_eq!(at(Some(&*known), 1, 9, 3, false), RouteState::Ahead, "it moves to a former consumer");
-        assert_eq!(at(Some(&*known), 7, 1, 2, false), RouteState::Gone, "its target is another node");
+        assert_eq!(at(Some(&*known), 1, 9, 3, false), RouteState::Ahead, "a former consumer may become the target");
+        assert_eq!(at(Some(&*known), 7, 1, 2, false), RouteState::Gone, "the target is another node");
     }
 
     // A relay that recently rejected tunnels comes after all others except draining ones, even if it carries the

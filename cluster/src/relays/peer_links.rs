@@ -67,6 +67,6 @@ mod tests {
         let peers = PeerLinks::new(NodeId(1), &(1..).map(LinkId).zip(links).collect());
         assert_eq!((peers.with(NodeId(2)), peers.spread(NodeId(2))), (&[LinkId(1), LinkId(3)][..], 2));
         assert_eq!((peers.with(NodeId(3)), peers.spread(NodeId(3))), (&[LinkId(1), LinkId(2)][..], 5));
-        assert_eq!(peers.with(NodeId(4)), [], "two consumers of a link have no circuit");
+        assert_eq!(peers.with(NodeId(4)), [], "two consumers of a link are not peers");
     }
 }

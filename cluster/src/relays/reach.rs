@@ -131,12 +131,12 @@ mod tests {
     fn relay_is_unreachable_if_a_majority_of_at_least_two_observers_agree() {
         let cases: [Case; 7] = [
             ("one observer", &["-+++"], &[], &[]),
-            ("its own node is unreachable too", &["-+++"], &[1], &[1]),
-            ("its node is cut off from control nodes alone", &["-+++", "++++"], &[1], &[]),
+            ("the relay's node is unreachable too", &["-+++"], &[1], &[1]),
+            ("the relay's node only lost the control nodes", &["-+++", "++++"], &[1], &[]),
             ("two observers", &["-+++", "-+++"], &[], &[1]),
-            ("as many reach it", &["-+++", "-+++", "++++", "++++"], &[], &[]),
-            ("an observer that misses all of them is itself cut off", &["----", "-+++", "++++"], &[], &[]),
-            ("all of them are gone", &["----", "----"], &[], &[1, 2, 3, 4]),
+            ("a tie", &["-+++", "-+++", "++++", "++++"], &[], &[]),
+            ("an observer that reaches no relay is ignored", &["----", "-+++", "++++"], &[], &[]),
+            ("all relays are down", &["----", "----"], &[], &[1, 2, 3, 4]),
         ];
         for (what, measured, silent, expected) in cases {
             assert_eq!(unreachable_of(measured, silent), expected, "{what}");
@@ -157,16 +157,16 @@ mod tests {
         let mut verdicts = Verdicts::new(MonotonicTime::ZERO);
         for (what, second, is_unreachable, marks, change) in [
             ("a new leader has no reports", 0, true, &[][..], None),
-            ("most nodes miss it", 5, false, most, None),
-            ("its restart is over", 20, false, few, None),
-            ("they miss it again", 25, false, most, None),
-            ("for not long enough", 44, false, most, None),
-            ("for long enough", 45, false, most, Some(true)),
-            ("the verdict is agreed", 50, true, most, None),
-            ("it dies", 55, true, all, None),
-            ("most nodes reach it", 60, true, few, Some(false)),
-            ("it dies again", 65, false, all, None),
-            ("nobody can assign a dead relay", 900, false, all, None),
+            ("most nodes cannot reach the relay", 5, false, most, None),
+            ("the relay has restarted", 20, false, few, None),
+            ("unreachable again", 25, false, most, None),
+            ("just before the delay ends", 44, false, most, None),
+            ("after the delay", 45, false, most, Some(true)),
+            ("the verdict is committed", 50, true, most, None),
+            ("the relay dies", 55, true, all, None),
+            ("most nodes reach the relay", 60, true, few, Some(false)),
+            ("the relay dies again", 65, false, all, None),
+            ("a dead relay needs no verdict", 900, false, all, None),
         ] {
             let view = RelayView {
                 name: "fra".parse().unwrap(),

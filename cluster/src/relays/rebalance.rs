@@ -161,11 +161,11 @@ mod tests {
     fn spreads_flows_and_leaves_balanced_circuits_in_place() {
         let near = relays(&[(1, 2), (2, 3), (3, 2)]);
         let all_on_one = [carried(1, 1, 10), carried(2, 1, 10), carried(3, 1, 10)];
-        assert_eq!(moved(&all_on_one, &near), [(1, 3), (2, 2)], "the nearer relay first");
+        assert_eq!(moved(&all_on_one, &near), [(1, 3), (2, 2)], "the nearer relay should be used first");
         assert_eq!(moved(&[carried(1, 1, 10), carried(2, 2, 10), carried(3, 3, 11)], &near), []);
         // Moving the only circuit would just shift its load elsewhere.
         assert_eq!(moved(&[carried(1, 1, 50)], &near), []);
-        assert_eq!(moved(&[carried(1, 1, 0), carried(2, 1, 0)], &near), [], "idle circuits are no load");
+        assert_eq!(moved(&[carried(1, 1, 0), carried(2, 1, 0)], &near), [], "idle circuits do not count as load");
         let page = plan(&all_on_one, &near);
         assert_eq!((page[0].from_flows, page[0].to_flows, page[1].from_flows), (30, 0, 20));
     }
@@ -173,15 +173,11 @@ mod tests {
     #[test]
     fn does_not_move_circuits_to_distant_unreachable_or_draining_relays() {
         let circuits = [carried(1, 1, 10), carried(2, 1, 10)];
-        assert_eq!(
-            moved(&circuits, &relays(&[(1, 2), (2, 40)])),
-            [],
-            "a relay 76 ms farther would be left immediately"
-        );
-        assert_eq!(moved(&circuits, &relays(&[(1, 20), (2, 25)])), [(1, 2)], "one 10 ms farther is not");
+        assert_eq!(moved(&circuits, &relays(&[(1, 2), (2, 40)])), [], "a relay 76 ms farther away must not be used");
+        assert_eq!(moved(&circuits, &relays(&[(1, 20), (2, 25)])), [(1, 2)], "a relay 10 ms farther away may be used");
         let mut unreached = relays(&[(1, 2), (2, 2)]);
         unreached.round_trips_us.remove(&(NodeId(11), NodeId(2)));
-        assert_eq!(moved(&circuits, &unreached), [], "both ends must reach it");
+        assert_eq!(moved(&circuits, &unreached), [], "both ends must reach the relay");
         // A draining relay is not a destination, and its remaining load does not count.
         let mut draining = relays(&[(1, 2), (2, 2)]);
         draining.usable.retain(|relay| *relay != NodeId(2));

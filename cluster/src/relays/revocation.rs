@@ -152,8 +152,8 @@ mod tests {
         assert!(all.is_revoked(LinkId(1), Generation(1)) && !all.is_revoked(LinkId(1), Generation(2)));
         assert!(all.is_revoked(LinkId(2), Generation(9)) && !all.is_revoked(LinkId(3), Generation(1)));
         let stale = |link, applied, now| all.is_stale(LinkId(link), Version(applied), WallTime(now));
-        assert!(!stale(1, 9, 91_000) && stale(1, 9, 91_001), "90 s");
-        assert!(!stale(1, 10, 999_000), "it applied this one");
+        assert!(!stale(1, 9, 91_000) && stale(1, 9, 91_001), "the relay should be stale after 90 s");
+        assert!(!stale(1, 10, 999_000), "the relay has applied this revocation");
         assert!(!stale(2, 9, 95_000) && stale(2, 9, 95_001));
         assert!(!stale(3, 0, 999_000), "other routes are not affected");
         assert_eq!(all.outstanding(Version(9), WallTime(50_000)), (2, 0));

@@ -217,6 +217,6 @@ mod tests {
             shedding.measured(now, resources, false);
             assert_eq!(shedding.tunnel(now, LinkId(link), NodeId(consumer), false).is_some(), is_refused, "{ms} ms");
         }
-        assert_eq!(shedding, Shedding::default(), "old refusals are forgotten");
+        assert_eq!(shedding, Shedding::default(), "old rejections should expire");
     }
 }

@@ -217,6 +217,6 @@ mod tests {
         ] {
             assert_eq!(utc(WallTime(seconds * 1_000)), text);
         }
-        assert!(utc(WallTime(u64::MAX)).ends_with('Z'), "a compromised relay may name any time");
+        assert!(utc(WallTime(u64::MAX)).ends_with('Z'), "a compromised relay may report any time");
     }
 }

@@ -119,7 +119,7 @@ impl Fleet {
         let before = self.state.clone();
         let outcome = self.state.apply(self.index, command);
         if outcome.refusal().is_some() {
-            assert_eq!(self.state, before, "a refused command changed something");
+            assert_eq!(self.state, before, "a rejected command changed the state");
         }
         check_state(&self.state).unwrap();
         outcome
@@ -140,7 +140,7 @@ impl Fleet {
     }
 
     fn code(&mut self, action: Action) -> Code {
-        self.apply(FIRST, action).refusal().expect("it must be refused").code
+        self.apply(FIRST, action).refusal().expect("the action should be rejected").code
     }
 }
 
@@ -247,7 +247,7 @@ fn token_bound_to_a_name_rejects_other_names() {
     assert!(refusal.hint.ends_with("postroad token create --role node --name web-3"), "{refusal}");
     fleet.done(enrol(9, enrolment("web-2", 9, None)));
     fleet.done(enrol(9, enrolment("web-2", 9, None)));
-    assert_eq!(fleet.code(create_for(10, "web-2")), code::NAME_TAKEN, "nobody could use it");
+    assert_eq!(fleet.code(create_for(10, "web-2")), code::NAME_TAKEN, "a token for a taken name would be unusable");
 }
 
 #[test]
@@ -368,14 +368,14 @@ fn changing_a_relay_address_makes_the_relay_pending_again() {
     assert_eq!(fleet.state.policy(NodeId(2)).drain, Some(drain), "the relay itself is notified");
     assert_eq!(fleet.state.policy(FIRST).drain, None);
     fleet.done(Action::RelayDrain { relay: NodeId(2), draining: true });
-    assert_eq!(fleet.state.nodes[&NodeId(2)].drain, Some(drain), "the same again changes nothing");
+    assert_eq!(fleet.state.nodes[&NodeId(2)].drain, Some(drain), "repeating the action should change nothing");
     fleet.done(Action::RelayDisconnect { relay: NodeId(2) });
     assert!(fleet.state.nodes[&NodeId(2)].drain.is_some_and(|forced| forced.ends <= fleet.state.time));
     let cut = |flows| Action::AuditDrainEnded { relay: NodeId(2), began: drain.version, circuits: 2, flows };
     let lines = fleet.state.audit.len();
     for flows in [4, 9, 0] {
         fleet.done(cut(flows));
-        assert_eq!(fleet.state.audit.len(), lines + 1, "what is cut is recorded once");
+        assert_eq!(fleet.state.audit.len(), lines + 1, "disconnected flows should be audited once");
     }
     assert_eq!(fleet.state.nodes[&NodeId(2)].drain.map(|drain| drain.audited), Some(true));
     let expected_line =
@@ -402,7 +402,10 @@ fn drain_completion_is_recorded_once() {
             None => Action::AuditDrainUnreported { relay, began },
         };
         fleet.done(expected_line());
-        assert!(fleet.state.nodes[&relay].drain.is_some_and(|drain| !drain.audited), "its time has not run out");
+        assert!(
+            fleet.state.nodes[&relay].drain.is_some_and(|drain| !drain.audited),
+            "the drain deadline has not passed"
+        );
         fleet.done(Action::RelayDisconnect { relay });
         fleet.done(Action::AuditDrainUnreported { relay, began: Version(1) });
         let lines = fleet.state.audit.len();
@@ -503,11 +506,11 @@ fn balancers_route_to_databases_and_run_on_existing_nodes() {
     fleet.done(balancer_add("orders", good()));
     let first = fleet.state.balancers[&name("orders")].changed;
     fleet.done(balancer_add("orders", good()));
-    assert_eq!(fleet.state.balancers[&name("orders")].changed, first, "the same again changes nothing");
+    assert_eq!(fleet.state.balancers[&name("orders")].changed, first, "repeating the action should change nothing");
     assert_eq!(fleet.code(balancer_add("orders", many(3))), code::NAME_TAKEN);
     let set = |spec, changed| Action::BalancerSet { name: name("orders"), spec, changed };
     fleet.done(set(many(3), first));
-    assert_eq!(fleet.code(set(good(), first)), code::BALANCER_CHANGED, "what came between would be lost");
+    assert_eq!(fleet.code(set(good(), first)), code::BALANCER_CHANGED, "a stale write must be rejected");
     fleet.done(set(many(3), first));
     let refused = fleet.apply(FIRST, Action::NodeRemove { node: NodeId(3) });
     assert_eq!(refused.refusal().map(|refusal| refusal.code), Some(code::NODE_HAS_BALANCERS));
@@ -598,7 +601,7 @@ fn link_spread_must_be_within_bounds() {
     assert_eq!(fleet.state.links[&LinkId(1)], LinkRecord { spec, ..before });
     assert_eq!(fleet.state.audit.last().unwrap().what, "new connections of link db are spread over 8 relays");
     let version = fleet.state.version;
-    assert_eq!(fleet.done(set(1, 8)), Outcome::Done { version }, "the same again changes nothing");
+    assert_eq!(fleet.done(set(1, 8)), Outcome::Done { version }, "repeating the action should change nothing");
     for node in [3, 4] {
         let view =
             fleet.state.snapshot_for(NodeId(node), &mut unsigned(&mut Vec::new())).unwrap().links[&LinkId(1)].clone();
@@ -628,7 +631,7 @@ fn revocations_are_cumulative() {
     fleet.at += REVOCATION_RETENTION.as_millis() as u64 + 1;
     fleet.done(Action::PolicyLeaseRenew);
     assert_eq!(fleet.state.revocations_to_sign(), None);
-    assert_eq!(fleet.state.revocations.version, Version(fleet.index - 1), "its version never goes back");
+    assert_eq!(fleet.state.revocations.version, Version(fleet.index - 1), "the version must never decrease");
 }
 
 #[test]
@@ -646,7 +649,7 @@ fn time_goes_back_only_on_request() {
     let version = fleet.state.version;
     fleet.at += 1;
     fleet.done(Action::TimeReset);
-    assert_eq!(fleet.state.version, version, "there was nothing to set back");
+    assert_eq!(fleet.state.version, version, "the time needed no reset");
 }
 
 #[test]
@@ -745,7 +748,7 @@ fn console_actions_are_audited_with_their_author_and_bounded_for_other_nodes() {
     let others = fleet.state.audit.len();
     for number in 0..50 {
         let outcome = fleet.apply(NodeId(3), note(&format!("restart {number}"), "stuck"));
-        assert_eq!(outcome.refusal(), None, "a node notes what is done at its own console");
+        assert_eq!(outcome.refusal(), None, "a node may audit actions on its own console");
     }
     let own: Vec<&AuditEntry> = fleet.state.audit.iter().filter(|line| line.by == NodeId(3)).collect();
     assert_eq!((own.len(), fleet.state.audit.len()), (AUDIT_LINES_OF_A_NODE_MAX, others + AUDIT_LINES_OF_A_NODE_MAX));
@@ -946,7 +949,7 @@ fn the_largest_state_fits_one_message() {
     state.balancers = (0..BALANCERS_MAX).map(|number| (long(number), balancer(number))).collect();
     let bytes = codec::encode(&state);
     assert!(bytes.len() < MESSAGE_BYTES_MAX, "{} bytes", bytes.len());
-    assert!(codec::decode::<ClusterState>(&bytes) == Ok(state), "the state must be read as it was written");
+    assert!(codec::decode::<ClusterState>(&bytes) == Ok(state), "the state should round-trip");
 }
 
 fn any_name() -> impl Strategy<Value = Name> {
@@ -1185,7 +1188,7 @@ fn the_links_of_a_workload_follow_its_consumers() {
         fleet.done(Action::Capability(action.into()));
         let routes = fleet.state.policy(NodeId(2)).routes;
         let (_, route) =
-            routes.into_iter().find(|(link, _)| link.leads_to_replica()).expect("there is one to the replica");
+            routes.into_iter().find(|(link, _)| link.leads_to_replica()).expect("a link to the replica exists");
         assert_eq!(route.target, NodeId(4));
         (route.generation, route.consumers.len())
     };
@@ -1209,7 +1212,7 @@ fn format_level_rises_one_step_for_known_members_and_never_falls() {
     assert_eq!(written_at(&fleet, raise(2, 5)), Ok(Level(2)));
     assert_eq!(written_at(&fleet, raise(3, 5)), Err(code::LEVEL_TOO_LOW));
     assert_eq!(fleet.code(raise(3, 5)), code::LEVEL_TOO_LOW);
-    assert_eq!(fleet.code(raise(2, 4)), code::LEVEL_TOO_LOW, "node 5 has joined since");
+    assert_eq!(fleet.code(raise(2, 4)), code::LEVEL_TOO_LOW, "node 5 joined after the proposal");
     assert_eq!(fleet.apply(NodeId(3), raise(2, 5)).refusal().unwrap().code, code::NOT_ALLOWED);
     assert_eq!(codec::encode(&fleet.state)[0], 1);
     for level in [2, 2, 1, 0] {

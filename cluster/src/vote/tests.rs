@@ -85,7 +85,7 @@ fn only_consecutive_probe_failures_count_as_a_miss() {
         assert_eq!(opinion(&probes(&list), times_hidden, &rules), expected, "{list:?}");
     }
     assert!(is_lossy([true, false, false, true, false, false]) && !is_lossy([true, false, false, false]));
-    assert!(!is_lossy([true, false, false, false, false, false, true, true]), "an outage that is over");
+    assert!(!is_lossy([true, false, false, false, false, false, true, true]), "a past outage is not packet loss");
 }
 
 // MH-11: one opinion does not make a verdict. Neither do the last two, unless those probers reach each other.
@@ -93,12 +93,16 @@ fn only_consecutive_probe_failures_count_as_a_miss() {
 fn only_a_quorum_of_independent_probers_hides_a_server() {
     let mut mesh = Mesh::new(&[0; 5]);
     mesh.set_opinion(&[0], &[4], Opinion::Missed);
-    assert_eq!((mesh.hidden(), &mesh.judge().findings[4].unseen_by), (vec![], &vec![0]), "a mark");
+    assert_eq!(
+        (mesh.hidden(), &mesh.judge().findings[4].unseen_by),
+        (vec![], &vec![0]),
+        "the server should be marked, not hidden"
+    );
     mesh.set_opinion(&[1, 2, 3], &[4], Opinion::Missed);
     mesh.silence(&[4]);
     assert_eq!(mesh.hidden(), [4]);
     mesh.silence(&[2, 3]);
-    assert_eq!(mesh.hidden(), [] as [usize; 0], "two probers are left");
+    assert_eq!(mesh.hidden(), [] as [usize; 0], "two probers are not a quorum");
 
     // Probers behind one uplink share one vote, and probers without a complete failure domain have none.
     for domain in [Some(0), None] {
@@ -118,13 +122,13 @@ fn prober_cannot_cancel_another_vote_by_claiming_its_failure_domain() {
         mesh.silence(&[4]);
         mesh.probers[3].domain = Some(domain);
         mesh.probers[3].links_domains = links_domains;
-        assert_eq!(mesh.hidden(), [4], "it claims to reach the dead server");
+        assert_eq!(mesh.hidden(), [4], "a false success must not cancel other votes");
 
         let mut mesh = Mesh::new(&[0; 5]);
         mesh.set_opinion(&[2, 3], &[4], Opinion::Missed);
         mesh.probers[3].domain = Some(domain);
         mesh.probers[3].links_domains = links_domains;
-        assert_eq!(mesh.hidden(), [] as [usize; 0], "it accuses a server while another path is broken");
+        assert_eq!(mesh.hidden(), [] as [usize; 0], "a false accusation plus a broken path is no quorum");
     }
 }
 
@@ -134,15 +138,15 @@ fn prober_cannot_cancel_another_vote_by_claiming_its_failure_domain() {
 fn the_last_two_probers_decide_if_they_reach_each_other() {
     type Case = (&'static str, fn(&mut Mesh), bool);
     let cases: [Case; 9] = [
-        ("they have a session", |_| {}, true),
-        ("nothing shows that they reach each other", |mesh| mesh.probers[0].sessions.clear(), false),
+        ("the probers have a session", |_| {}, true),
+        ("no evidence that the probers reach each other", |mesh| mesh.probers[0].sessions.clear(), false),
         ("probes fail while the session is up", |mesh| mesh.probers[1].hosts = [(0, false)].into(), false),
-        ("one is unsure", |mesh| mesh.set_opinion(&[1], &[3], Opinion::Unsure), false),
-        ("one is silent", |mesh| mesh.silence(&[1]), false),
-        ("one is late", |mesh| mesh.probers[1].is_late = true, false),
-        ("they share a domain", |mesh| mesh.probers[1].domain = Some(0), false),
-        ("one shares the server's", |mesh| mesh.probers[1].domain = Some(3), false),
-        ("a third is live", |mesh| mesh.probers[2].opinions = vec![(3, Opinion::Unsure)], false),
+        ("one prober is unsure", |mesh| mesh.set_opinion(&[1], &[3], Opinion::Unsure), false),
+        ("one prober is unresponsive", |mesh| mesh.silence(&[1]), false),
+        ("one prober is late", |mesh| mesh.probers[1].is_late = true, false),
+        ("the probers share a domain", |mesh| mesh.probers[1].domain = Some(0), false),
+        ("one prober shares the server's domain", |mesh| mesh.probers[1].domain = Some(3), false),
+        ("a third prober is live", |mesh| mesh.probers[2].opinions = vec![(3, Opinion::Unsure)], false),
     ];
     for (what, change, is_hidden) in cases {
         let mut mesh = Mesh::new(&[0, 1, 2, 3]);
@@ -188,7 +192,7 @@ fn votes_of_a_faulty_prober_are_discarded() {
     let mut mesh = Mesh::new(&[0, 0, 0, 1, 1, 1]);
     mesh.set_opinion(&[0], &ALL, Opinion::Missed);
     mesh.set_opinion(&[1], &[2], Opinion::Missed);
-    assert_eq!(mesh.hidden(), [] as [usize; 0], "with a broken pair these are two claims of one zone");
+    assert_eq!(mesh.hidden(), [] as [usize; 0], "two votes from one zone are not a quorum");
     assert_eq!(mesh.judge().discarded, [(0, Doubt::Contradicted { missed: 4, reached: 0 })]);
     assert_eq!(mesh.judge().findings[2].unseen_by, [0, 1]);
     mesh.probers[0].is_late = true;
@@ -219,7 +223,7 @@ fn a_verdict_lasts_until_its_accusers_reach_the_server() {
     };
     assert_eq!((mesh.hidden(), mesh.judge().findings[1].no_data), (vec![1], true));
     mesh.probers[0].opinions = vec![(1, Opinion::Reached)];
-    assert_eq!(mesh.hidden(), [1], "another zone reaches it");
+    assert_eq!(mesh.hidden(), [1], "a success from another zone must not clear the verdict");
     mesh.probers[3].opinions = vec![(1, Opinion::ReachedAgain)];
     assert_eq!(mesh.hidden(), [] as [usize; 0]);
 
@@ -237,7 +241,7 @@ fn server_is_blocked_if_a_checker_cannot_reach_it() {
     mesh.probers[0].is_checker = true;
     mesh.subjects[0].is_checker = true;
     mesh.set_opinion(&[4], &[0], Opinion::Missed);
-    assert_eq!(mesh.hidden(), [] as [usize; 0], "the reverse means nothing");
+    assert_eq!(mesh.hidden(), [] as [usize; 0], "failing to reach a checker must not hide it");
     mesh.set_opinion(&[0], &[4], Opinion::Missed);
     assert_eq!(mesh.judge().findings[4].verdict, Some(Verdict::Blocked));
     mesh.probers[1].is_checker = true;
@@ -254,11 +258,11 @@ fn block_is_lifted_if_the_checker_is_suspended_but_not_if_it_is_unresponsive() {
     type Case = (&'static str, fn(&mut Mesh), bool);
     let cases: [Case; 6] = [
         ("it is silent", |mesh| mesh.silence(&[0]), true),
-        ("it is unsure, as for a new leader", |mesh| mesh.set_opinion(&[0], &[5], Opinion::Unsure), true),
-        ("it misses half of all servers", |mesh| mesh.set_opinion(&[0], &ALL, Opinion::Missed), false),
-        ("it is late", |mesh| mesh.probers[0].is_late = true, false),
+        ("the checker is unsure, as after an election", |mesh| mesh.set_opinion(&[0], &[5], Opinion::Unsure), true),
+        ("the checker misses half of all servers", |mesh| mesh.set_opinion(&[0], &ALL, Opinion::Missed), false),
+        ("the checker is late", |mesh| mesh.probers[0].is_late = true, false),
         (
-            "it is suspended while another is unresponsive",
+            "suspended while another checker is unresponsive",
             |mesh| {
                 mesh.set_opinion(&[0], &ALL, Opinion::Missed);
                 mesh.probers[1].is_checker = true;
@@ -266,7 +270,7 @@ fn block_is_lifted_if_the_checker_is_suspended_but_not_if_it_is_unresponsive() {
             },
             false,
         ),
-        ("it is no checker any more", |mesh| mesh.probers[0].is_checker = false, false),
+        ("no longer a checker", |mesh| mesh.probers[0].is_checker = false, false),
     ];
     for (what, change, stays) in cases {
         let mut mesh = Mesh::new(&[0; 6]);

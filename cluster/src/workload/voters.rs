@@ -140,8 +140,8 @@ mod tests {
 
     #[test]
     fn voters_are_on_distinct_hosts_when_possible() {
-        assert_eq!(chosen("aabz", 0, choose), [1, 4, 3], "another zone comes first, then another host");
-        assert_eq!(chosen("aab", 0, choose), [1, 3, 2], "two on one host are better than too few");
+        assert_eq!(chosen("aabz", 0, choose), [1, 4, 3], "should prefer distinct zones, then distinct hosts");
+        assert_eq!(chosen("aab", 0, choose), [1, 3, 2], "sharing a host is better than too few voters");
         assert_eq!(chosen("aa", 0, choose), [1, 2]);
     }
 
@@ -151,7 +151,7 @@ mod tests {
         assert_eq!(chosen("abcdef", 3, choose), [4, 5, 6]);
         assert_eq!(chosen("abcdefg", 3, choose), [4, 5, 6, 7, 1]);
         assert_eq!(chosen("abcde", 5, choose), [1, 2, 3, 4, 5]);
-        assert_eq!(chosen("abcdd", 3, choose), [4, 1, 2, 3, 5], "no single host gets the majority");
+        assert_eq!(chosen("abcdd", 3, choose), [4, 1, 2, 3, 5], "no single host may hold a quorum");
     }
 
     #[test]

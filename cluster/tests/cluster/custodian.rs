@@ -284,7 +284,7 @@ fn host_reconciles_its_record_with_the_view_or_reports_why_it_cannot() {
         ),
         ("an outdated view", B, plain.clone(), Some(later), Err(Superseded)),
         ("a former owner becomes the owner again", A, first, Some(former), Err(Superseded)),
-        ("a doubt", A, passed(moved, |ownership| ownership.is_doubted = true), Some(OWNER), Ok(None)),
+        ("the owner is in doubt", A, passed(moved, |ownership| ownership.is_doubted = true), Some(OWNER), Ok(None)),
         ("a move's target", B, passed(moved, |_| {}), Some(STANDBY), take_over),
         ("a promoted standby", B, passed(promoted, |_| {}), Some(STANDBY), take_over),
         (
@@ -298,9 +298,9 @@ fn host_reconciles_its_record_with_the_view_or_reports_why_it_cannot() {
         ("a standby that fences", B, at_step(ChangeStep::Fencing), Some(STANDBY), stand_by(20, None)),
         ("a move's source", A, passed(moved, |_| {}), Some(OWNER), stand_by(20, Some(LAST))),
         ("a replaced owner", A, replaced.clone(), Some(OWNER), Ok(Some(Job::StepDown { term: 20 }))),
-        ("one that has stepped down", A, replaced, Some(former), Ok(None)),
-        ("one that is to stand by", A, passed(promoted, |_| {}), Some(former), Err(Occupied)),
-        ("an owner that is to discard", A, discarding.clone(), Some(OWNER), Ok(Some(Job::StepDown { term: 20 }))),
+        ("an owner that has stepped down", A, replaced, Some(former), Ok(None)),
+        ("a former owner chosen as standby", A, passed(promoted, |_| {}), Some(former), Err(Occupied)),
+        ("an owner ordered to discard", A, discarding.clone(), Some(OWNER), Ok(Some(Job::StepDown { term: 20 }))),
         ("a discard", A, discarding, Some(former), Ok(Some(Job::Discard))),
         ("a node that is only listed", C, plain, None, Ok(None)),
     ];
@@ -441,8 +441,8 @@ fn copy_interval_survives_a_restart_and_a_new_standby_gets_a_copy_immediately() 
 fn after_restart_a_standby_added_since_the_last_copy_gets_a_copy_immediately() {
     let taken = START.before(Duration::from_mins(2));
     let cases = [
-        ("it was named before the copy", START.before(Duration::from_mins(3)), None),
-        ("it was named after the copy", START.before(Duration::from_mins(1)), Some(send(B, None))),
+        ("added before the copy", START.before(Duration::from_mins(3)), None),
+        ("added after the copy", START.before(Duration::from_mins(1)), Some(send(B, None))),
     ];
     for (case, standby_since, expected) in cases {
         let view = view(|ownership| ownership.standby_since = standby_since);

@@ -128,7 +128,7 @@ impl Golden {
     fn new() -> Self {
         let lines = FILE.lines().filter(|line| !line.is_empty() && !line.starts_with('#'));
         let known: BTreeMap<_, _> = lines.clone().filter_map(|line| line.split_once(' ')).collect();
-        assert_eq!(known.len(), lines.count(), "a line of golden.txt is broken or there twice");
+        assert_eq!(known.len(), lines.count(), "golden.txt has a malformed or duplicate line");
         Self { known, seen: BTreeSet::new(), wrong: String::new() }
     }
 
@@ -151,11 +151,11 @@ impl Golden {
 
     fn line(&mut self, name: String, bytes: &[u8]) {
         let hex = bytes.iter().fold(String::new(), |mut hex, byte| {
-            write!(hex, "{byte:02x}").expect("writing to a string succeeds");
+            write!(hex, "{byte:02x}").expect("writing to a String cannot fail");
             hex
         });
         if self.known.get(name.as_str()) != Some(&hex.as_str()) {
-            writeln!(self.wrong, "{name} {hex}").expect("writing to a string succeeds");
+            writeln!(self.wrong, "{name} {hex}").expect("writing to a String cannot fail");
         }
         assert!(!self.seen.contains(&name), "{name} is checked twice");
         self.seen.insert(name);
@@ -163,13 +163,13 @@ impl Golden {
 
     fn end(self) {
         let unread: Vec<_> = self.known.keys().filter(|name| !self.seen.contains(**name)).collect();
-        assert!(unread.is_empty(), "messages that no test reads any more: {unread:?}");
-        assert!(self.wrong.is_empty(), "new messages, or changed ones (never change a line):\n{}", self.wrong);
+        assert!(unread.is_empty(), "messages that no test reads: {unread:?}");
+        assert!(self.wrong.is_empty(), "new or changed messages (never edit an existing line):\n{}", self.wrong);
     }
 }
 
 fn name(text: &str) -> Name {
-    text.parse().expect("tests use good names")
+    text.parse().expect("valid name")
 }
 
 fn domain() -> FailureDomain {
@@ -776,7 +776,7 @@ fn alerts(golden: &mut Golden) {
 const REPORT_MADE: Timestamp = Timestamp { boot: 7, at: MonotonicTime(300) };
 
 fn namespace() -> Namespace {
-    "live/a%2Fb".parse().expect("it is a namespace")
+    "live/a%2Fb".parse().expect("valid namespace")
 }
 
 fn media_table(mode: Mode) -> Table {
@@ -1317,11 +1317,11 @@ fn rejects_truncated_messages() {
     assert_eq!(lines.len(), 15);
     for line in lines {
         let (_, hex) = line.split_once(' ').expect("lines have a name and bytes");
-        let byte = |at: usize| u8::from_str_radix(&hex[at..at + 2], 16).expect("lines hold hex");
+        let byte = |at: usize| u8::from_str_radix(&hex[at..at + 2], 16).expect("valid hex");
         let bytes: Vec<u8> = (0..hex.len()).step_by(2).map(byte).collect();
         assert!(decode::<NodeRequest>(&bytes).is_ok(), "{line}");
         for length in 0..bytes.len() {
-            assert!(decode::<NodeRequest>(&bytes[..length]).is_err(), "{line} cut at {length}");
+            assert!(decode::<NodeRequest>(&bytes[..length]).is_err(), "{line} truncated at {length}");
         }
     }
 }

@@ -32,11 +32,11 @@ fn a_node_is_late_only_if_most_of_its_last_pings_are() {
         ("too few to tell", &[900; 4], ms(0)),
         ("just enough", &[100; 5], ms(400)),
         ("noise", &[24; 7], ms(0)),
-        ("the least lateness", &[25; 7], ms(100)),
+        ("the minimum delay", &[25; 7], ms(100)),
         ("one slow relay of two", &[900, 0, 900, 0, 900, 0, 900, 0, 900], ms(0)),
         ("outliers do not count", &[9_000, 50, 0, 9_000, 60, 70, 0], ms(200)),
-        ("two punctual pings do not end it", &[100, 100, 100, 100, 100, 100, 100, 0, 0], ms(400)),
-        ("three do", &[100, 100, 100, 100, 100, 100, 100, 0, 0, 0], ms(0)),
+        ("two timely pings do not end the grace", &[100, 100, 100, 100, 100, 100, 100, 0, 0], ms(400)),
+        ("three timely pings end the grace", &[100, 100, 100, 100, 100, 100, 100, 0, 0, 0], ms(0)),
         ("the grace has a limit", &[3_600_000; 7], GRACE_MAX),
     ];
     for (case, late_ms, grace) in cases {
@@ -92,7 +92,11 @@ fn retries_due_at_the_same_time_share_one_rate_limit() {
     }
     let later = START.saturating_add(ms(800));
     assert_eq!(retries.plan(later, ms(250), Duration::ZERO), ms(250) + RETRY_SLOT);
-    assert_eq!(retries.plan(later, ms(100), Duration::ZERO), ms(100), "a sooner one does not queue behind them");
+    assert_eq!(
+        retries.plan(later, ms(100), Duration::ZERO),
+        ms(100),
+        "an earlier retry must not queue behind later ones"
+    );
 }
 
 #[test]

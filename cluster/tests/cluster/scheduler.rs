@@ -110,7 +110,7 @@ fn backup_is_due_nightly_on_request_and_after_backoff() {
         ("a backup in the evening", succeeded(1_400), 0, minute(1_440 + 120)),
         ("a first failure", failed(130, 1), 0, minute(140)),
         ("a third failure", failed(130, 3), 0, minute(170)),
-        ("failures without end", failed(130, u32::MAX), 0, minute(250)),
+        ("endless failures", failed(130, u32::MAX), 0, minute(250)),
         ("a request after a failure", BackupLog { requested: Some(RUN), ..failed(130, 3) }, 0, WallTime(0)),
     ] {
         assert_eq!(next_due(&log, minute(since), NIGHT), expected, "{what}");
@@ -146,7 +146,7 @@ fn only_leader_starts_backups_and_catches_up_on_missed_night_once() {
     let mut expected = vec![Effect::BackUpCluster];
     expected.extend(propose(&["shop"], &BackupStep::Begun));
     assert_eq!(leader.on(Event::LeadershipChanged { is_leader: true }), expected);
-    assert!(leader.wait(20).is_empty(), "both are in progress");
+    assert!(leader.wait(20).is_empty(), "both backups are in progress");
 
     // Neither proposal has reached the log, so both are retried after a delay.
     assert!(leader.on(Event::ProposalDone).is_empty());

@@ -138,7 +138,7 @@ fn released_levels_keep_their_shapes() {
         } else {
             format!("Update shapes/{level}.txt")
         };
-        assert!(gone.is_empty() && new.is_empty(), "level {level} has lost\n{gone}and has gained\n{new}{advice}");
+        assert!(gone.is_empty() && new.is_empty(), "level {level} changed. Removed:\n{gone}Added:\n{new}{advice}");
     }
 }
 

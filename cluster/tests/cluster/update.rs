@@ -234,7 +234,7 @@ impl Fixture {
             }
             self.tick();
         }
-        panic!("{node} is never {phase:?}: {:#?}", self.run());
+        panic!("{node} never reached {phase:?}: {:#?}", self.run());
     }
 }
 
@@ -250,7 +250,11 @@ fn relay_drains_for_30_minutes_and_disconnected_flows_are_audited() {
     let drain = fixture.state.nodes[&FRA].drain.unwrap();
     assert_eq!(drain.ends.since(drain.since), Duration::from_mins(30));
     fixture.wait(30 * MINUTE);
-    assert_eq!((fixture.step(FRA).0, fixture.step(PAR).0), (Phase::Draining, Phase::Waiting), "the audit comes first");
+    assert_eq!(
+        (fixture.step(FRA).0, fixture.step(PAR).0),
+        (Phase::Draining, Phase::Waiting),
+        "the run should wait for the audit entry"
+    );
     fixture.apply(Action::AuditDrainEnded { relay: FRA, began: drain.version, circuits: 1, flows: 4 }).unwrap();
     assert!(fixture.state.audit.last().unwrap().what.contains("cuts 4 flows"));
     fixture.tick();
@@ -412,7 +416,11 @@ fn reverted_node_fails_the_run_and_is_updated_by_the_next_run() {
     fixture.program(FRA).version = "0.3.1".to_owned();
     fixture.program(PAR).version = "0.2.0".to_owned();
     fixture.tick();
-    assert_eq!((fixture.run().state, fixture.step(FRA).0), (RunState::Failed, Phase::Done), "fra was upgraded by hand");
+    assert_eq!(
+        (fixture.run().state, fixture.step(FRA).0),
+        (RunState::Failed, Phase::Done),
+        "fra was upgraded manually"
+    );
     assert_eq!(fixture.step(PAR), (Phase::Failed, "it has gone back to 0.2.0; the node's log says why"));
     fixture.act(retry(&[])).unwrap();
     fixture.until(AMS, Phase::Done);
@@ -454,7 +462,7 @@ fn plan_lists_interrupted_websockets_media_sessions_and_flows() {
     ];
     assert_eq!(interruptions(&fixture), expected);
     fixture.program(WEB).version = NEW.to_owned();
-    assert!(interruptions(&fixture)[0].is_empty(), "a node that is not replaced loses nothing");
+    assert!(interruptions(&fixture)[0].is_empty(), "an up-to-date node has no interruptions");
 }
 
 #[test]
@@ -537,7 +545,7 @@ fn first_node_completes_observation_after_run_is_paused() {
         assert_eq!((fixture.step(FRA).0, fixture.step(PAR).0), (Phase::Observing, Phase::Waiting));
         let began = fixture.seconds;
         fixture.until(AMS, Phase::Done);
-        assert!(fixture.seconds - began < MINUTE, "a further node was observed");
+        assert!(fixture.seconds - began < MINUTE, "only the first node should be observed");
     }
 }
 
@@ -549,7 +557,7 @@ fn new_update_warns_about_nodes_changed_by_a_stopped_run() {
     let replaced = "This update replaces the update to 0.3.0, which has not finished";
     let lost = "Once this update starts, 0.3.0 can no longer be rolled back on fra";
     assert_eq!(fixture.plan("0.3.1").warnings, [replaced, lost]);
-    assert!(fixture.plan(NEW).warnings.is_empty(), "the run is continued");
+    assert!(fixture.plan(NEW).warnings.is_empty(), "resuming the run needs no warning");
     fixture.act(UpdateAction::Abandon).unwrap();
     assert_eq!((fixture.step(FRA).0, fixture.plan("0.3.1").warnings), (Phase::Unobserved, vec![lost.to_owned()]));
 
@@ -572,7 +580,7 @@ fn different_build_of_same_version_does_not_count_as_installed_or_observed() {
     let mut fixture = Fixture::observing();
     fixture.failing = Some(FRA);
     fixture.until(FRA, Phase::Failed);
-    assert_eq!(refusal(&fixture.plan_of(rebuilt.clone())), None, "no node runs the first program");
+    assert_eq!(refusal(&fixture.plan_of(rebuilt.clone())), None, "no node runs the first build");
     fixture.failing = None;
     fixture.act(retry(&[])).unwrap();
     fixture.until(FRA, Phase::Observing);
@@ -596,7 +604,7 @@ fn plan_and_run_wait_for_node_that_reported_before_its_sessions_were_up() {
     fixture.load(FRA);
     assert!(!fixture.fleet().awaits_sessions());
     fixture.report(WEB).relays.insert(PAR, Err("dialling".to_owned()));
-    assert!(!fixture.fleet().awaits_sessions(), "its flows can move to ams");
+    assert!(!fixture.fleet().awaits_sessions(), "the node's flows can move to ams");
     fixture.report(WEB).relays.insert(AMS, Err("dialling".to_owned()));
     assert!(fixture.fleet().awaits_sessions());
     fixture.until(FRA, Phase::Preparing);
@@ -651,7 +659,7 @@ fn format_level_rises_only_after_confirmation_which_prevents_rollback() {
         releases.may_raise(&fixture.state, Duration::ZERO, now)
     };
     assert!(may_raise(&Fixture::new(2)), "a manually upgraded fleet waits for no node");
-    assert!(may_raise(&Fixture::started()), "nor does one whose last update brought no level");
+    assert!(may_raise(&Fixture::started()), "an update without a new level needs no wait");
     let started = || {
         let mut fixture = Fixture::new(2);
         let mut archive = archive(NEW, "x86_64");
@@ -671,7 +679,7 @@ fn format_level_rises_only_after_confirmation_which_prevents_rollback() {
 
     let mut abandoned = started();
     abandoned.act(UpdateAction::Abandon).unwrap();
-    assert!(may_raise(&abandoned), "it changed no node");
+    assert!(may_raise(&abandoned), "the abandoned run changed no node");
 }
 
 #[test]
@@ -703,8 +711,8 @@ fn installer_tries_deferred_handover_three_times_and_does_not_retry_failures() {
         assert_eq!(on(&mut old, Event::RetryTimer), replace);
     }
     assert!(is_failure(on(&mut old, failed(code::RELEASE_DEFERRED))));
-    assert!(is_failure(on(&mut ordered("0.2.0"), failed(code::RELEASE_NOT_STARTING))), "it was rolled back");
-    assert!(is_failure(on(&mut ordered("0.2.0"), checked(attempt, Standing::Done))), "it runs another version");
+    assert!(is_failure(on(&mut ordered("0.2.0"), failed(code::RELEASE_NOT_STARTING))), "the update was rolled back");
+    assert!(is_failure(on(&mut ordered("0.2.0"), checked(attempt, Standing::Done))), "the node runs another version");
 
     let mut new = ordered(NEW);
     assert!(matches!(on(&mut new, checked(attempt, Standing::UnderWay))[..], [Effect::CheckAfter { .. }]));

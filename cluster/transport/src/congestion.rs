@@ -364,7 +364,7 @@ mod tests {
     fn only_ack_eliciting_packets_count_as_in_flight() {
         let (feedback, mut controller, now) = controller();
         controller.on_sent(now, 40, 1);
-        assert!(!feedback.in_flight(), "an acknowledgement alone");
+        assert!(!feedback.in_flight(), "an ACK-only packet is not in flight");
         let _ = controller.window();
         controller.on_sent(now, 1_200, 2);
         assert!(feedback.in_flight());
@@ -412,9 +412,9 @@ mod tests {
         controller.on_sent(at(20), 1_200, 9);
         assert_eq!(controller.window(), first);
         controller.on_congestion_event(at(30), at(15), false, 50_000);
-        assert_eq!(controller.window(), first, "sent before the move");
+        assert_eq!(controller.window(), first, "losses from before the move should be ignored");
         controller.on_congestion_event(at(40), at(25), false, 12_000);
-        assert!(controller.window() < first, "sent after the move");
+        assert!(controller.window() < first, "losses after the move should shrink the window");
     }
 
     // With traffic in both directions, acknowledgments are sent only with data, and a fresh window has no space for
@@ -427,15 +427,15 @@ mod tests {
         feedback.record_received();
         assert_eq!(controller.window(), window, "without a move, the window is not exceeded");
         feedback.moved();
-        assert_eq!(controller.window(), 3 * window + 2 * 1_436 + 1, "also before the first packet after the move");
+        assert_eq!(controller.window(), 3 * window + 2 * 1_436 + 1, "the allowance applies immediately after the move");
         controller.on_sent(now, 1_436, 101);
-        assert_eq!(controller.window(), window, "one packet for each received one");
+        assert_eq!(controller.window(), window, "each received packet allows one send");
         feedback.record_received();
         assert_eq!(controller.window(), 3 * window + 3 * 1_436 + 1);
         controller.on_end_acks(now, 2 * window, false, Some(50));
         assert_eq!(controller.window(), 2 * window + 2 * 1_436 + 1, "the socket is still full");
         controller.on_end_acks(now, window / 2, false, Some(101));
-        assert_eq!(controller.window(), window, "there is capacity");
+        assert_eq!(controller.window(), window, "the window has capacity again");
         controller.on_sent(now, 2 * window, 102);
         feedback.record_received();
         assert_eq!(controller.window(), window);

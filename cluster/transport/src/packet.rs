@@ -280,7 +280,7 @@ mod tests {
         assert!(!key.verify_path(NodeId(1), NodeId(9), Generation(3), 0, mac), "flag");
         let other = PathKey::new(CircuitId(2), &[7; 32]);
         assert!(!other.verify_path(NodeId(1), NodeId(9), Generation(3), 1, mac), "circuit");
-        assert!(!format!("{key:?}").contains('7'), "the key is a secret");
+        assert!(!format!("{key:?}").contains('7'), "Debug must not print the key");
     }
 
     #[test]

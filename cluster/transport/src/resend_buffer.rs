@@ -300,22 +300,22 @@ mod tests {
         };
         let begun = || filled(&of(200), 64);
         for (name, more, rest) in [
-            ("as long", of(200), 0),
-            ("as long, and one shorter", of(250), 0),
+            ("same size", of(200), 0),
+            ("same size, plus a shorter one", of(250), 0),
             ("one shorter", of(60), 0),
             ("several shorter", transmit(&bytes[..100], Some(50)), 100),
             ("longer", transmit(&bytes[..150], None), 150),
-            ("marked otherwise", Transmit { ecn: Some(EcnCodepoint::Ce), ..of(100) }, 100),
+            ("different ECN marking", Transmit { ecn: Some(EcnCodepoint::Ce), ..of(100) }, 100),
         ] {
             assert_eq!(begun().fill(&more, 9, 64).len(), rest, "{name}");
         }
         let mut entry = begun();
-        assert_eq!(entry.fill(&of(100), 8, 2).len(), 100, "the host takes two segments at once");
+        assert_eq!(entry.fill(&of(100), 8, 2).len(), 100, "the host accepts only two segments per send");
         assert_eq!(entry.number, 7);
         let level = entry.level();
         assert!(entry.fill(&of(60), 8, 64).is_empty());
         assert_eq!((entry.datagrams(), entry.data.len(), entry.number), (3, 260 + 3 * HEADER_BYTES, 8));
-        assert_eq!(entry.fill(&of(60), 9, 64).len(), 60, "it ends with a shorter one");
+        assert_eq!(entry.fill(&of(60), 9, 64).len(), 60, "a shorter datagram should end the batch");
         entry.empty_to(level);
         assert_eq!((entry.datagrams(), entry.number), (2, 7));
         // Only one of three more datagrams fits. Its packet number is two less than that of the last datagram.
@@ -331,12 +331,12 @@ mod tests {
             assert!(entry.data.len() <= UDP_PAYLOAD_BYTES_MAX);
             full += usize::from(entry.data.len() + entry.stride > UDP_PAYLOAD_BYTES_MAX);
         }
-        assert_eq!(full, 1, "seven large ones fill a send, three are left");
+        assert_eq!(full, 1, "expected one full batch of seven, with three left over");
         let too_large = vec![5; UDP_PAYLOAD_BYTES_MAX];
         let mut entry = Entry::like(&transmit(&too_large, None), MonotonicTime::ZERO, Vec::new());
         assert!(
             entry.fill(&transmit(&too_large, None), 1, 0).is_empty(),
-            "one that no socket accepts ends the loop as well"
+            "an oversized datagram must also end the loop"
         );
     }
 

@@ -243,7 +243,7 @@ mod tests {
         let carriage = tokio::task::spawn_blocking(move || {
             let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
             runtime.block_on(async {
-                answer.send((DriverRuntime::current(), Handle::current().id())).expect("the test waits");
+                answer.send((DriverRuntime::current(), Handle::current().id())).expect("the test is waiting");
                 ended.await.unwrap();
             });
         });
@@ -254,7 +254,7 @@ mod tests {
             poll_fn(|context| timer.as_mut().poll(context)).await;
             let _ = done.send(Handle::current().id());
         }));
-        let ran = timeout(PATIENCE, told).await.expect("its timer fires").unwrap();
+        let ran = timeout(PATIENCE, told).await.expect("the driver's timer should fire").unwrap();
         assert_eq!(ran, there);
         assert_ne!(ran, Handle::current().id());
         end.send(()).unwrap();

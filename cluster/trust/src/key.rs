@@ -206,7 +206,7 @@ impl SigningKey {
 
 /// Derives the key pair for a single use. It is not cached, because ring does not zeroize its copy of the key.
 fn pair(seed: &[u8; 32]) -> Ed25519KeyPair {
-    Ed25519KeyPair::from_seed_unchecked(seed).expect("32 bytes are an Ed25519 seed, whatever they are")
+    Ed25519KeyPair::from_seed_unchecked(seed).expect("any 32 bytes are a valid Ed25519 seed")
 }
 
 impl fmt::Debug for SigningKey {

@@ -93,7 +93,7 @@ fn circuits(world: &World) -> Result<(), String> {
         for (here, there) in [(route.consumer, route.target), (route.target, route.consumer)] {
             let host = &world.hosts[here];
             let peer = &world.hosts[there];
-            let relays = host.node.as_ref().ok_or("it does not run")?.relays();
+            let relays = host.node.as_ref().ok_or("the node is not running")?.relays();
             let circuits = peer.id.map(|peer| relays.circuits.of_peer(peer)).unwrap_or_default();
             if circuits.is_empty() {
                 return Err(format!("{} has no circuit to {}", host.name, peer.name));

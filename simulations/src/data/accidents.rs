@@ -20,9 +20,9 @@ impl SimData {
         let mut truth = self.truth();
         assert!(truth.machine(host).program.is_some(), "the program runs on the host");
         let Truth { machines, roots, side_rng, .. } = &mut *truth;
-        let disk = &mut machines.get_mut(&host).expect("each host of a world has a disk").disk;
+        let disk = &mut machines.get_mut(&host).expect("every simulated host has a disk").disk;
         for edit in edits {
-            edit.apply(disk, &roots[0], side_rng).expect("the edit fits the files");
+            edit.apply(disk, &roots[0], side_rng).expect("the edit matches the files");
         }
         truth.record_state(host);
     }

@@ -160,7 +160,7 @@ impl Disk {
     /// Borrows an inode for a change that does not update its timestamps.
     pub(super) fn edit(&mut self, id: Id) -> &mut Inode {
         self.changes += 1;
-        self.inodes.get_mut(&id).expect("an inode stays while anything refers to it")
+        self.inodes.get_mut(&id).expect("a referenced inode exists")
     }
 
     /// Borrows an inode for a content change, and updates mtime and ctime.
@@ -327,7 +327,7 @@ impl Disk {
     /// Removes the contents of a root.
     pub(super) fn empty(&mut self, root: &str) {
         for (path, _) in self.walk(root).into_iter().skip(1).rev() {
-            self.remove(root, &path).expect("a directory is empty by its turn");
+            self.remove(root, &path).expect("children are removed before their directory");
         }
     }
 

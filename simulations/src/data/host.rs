@@ -78,7 +78,7 @@ impl SimDataHost {
 
     /// Returns the same roots inside `directory`.
     pub(super) fn files_in(&self, directory: &str) -> Arc<dyn Files> {
-        let workload = self.data.truth().workload.clone().expect("the world has data");
+        let workload = self.data.truth().workload.clone().expect("the simulation has data");
         let roots = self.data.truth().roots.clone();
         self.files_of(own_directory(&workload), directory, roots)
     }

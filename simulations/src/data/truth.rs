@@ -161,7 +161,7 @@ impl Truth {
     }
 
     pub(super) fn parts(&mut self, host: Host) -> (&mut Machine, &mut StdRng) {
-        let machine = self.machines.get_mut(&host).expect("each host of a world has a disk");
+        let machine = self.machines.get_mut(&host).expect("every simulated host has a disk");
         machine.disk.now =
             ((machine.clock.wall().0 + machine.boots * BOOT_MS) / TICK_MS * TICK_MS * 1_000_000).cast_signed();
         (machine, &mut self.rng)

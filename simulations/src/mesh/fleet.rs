@@ -37,7 +37,7 @@ pub(super) struct RouteChange {
 }
 
 fn name(text: &str) -> Name {
-    text.parse().expect("the mesh's names are valid")
+    text.parse().expect("valid name")
 }
 
 pub(super) fn server_name(server: usize) -> Name {
@@ -92,7 +92,7 @@ impl Fleet {
         self.index += 1;
         let command = Command { at, proposer: node(0), expected: None, action };
         if let Outcome::Refused(refusal) = self.state.apply(self.index, command) {
-            panic!("the mesh made an invalid command: {refusal}");
+            panic!("the mesh proposed an invalid command: {refusal}");
         }
     }
 

@@ -71,7 +71,7 @@ impl Simulation {
         match event {
             DataEvent::Move { ahead, upset } => {
                 let target = hosts[(hosts.iter().position(|index| *index == owner).unwrap_or(0) + ahead % 3) % 3];
-                owners::propose(&self.world, owners::moving(self.world.hosts[target].id.expect("it has joined")));
+                owners::propose(&self.world, owners::moving(self.world.hosts[target].id.expect("the host has joined")));
                 if let Some((after_ms, upset)) = upset {
                     self.plan(
                         now + Duration::from_millis(after_ms),
@@ -85,7 +85,7 @@ impl Simulation {
                 if index != owner {
                     data_run.check.allow_discard(&self.world, index);
                 }
-                let node = self.world.hosts[index].id.expect("it has joined");
+                let node = self.world.hosts[index].id.expect("the host has joined");
                 owners::propose(&self.world, owners::ordering(DataOrder::Discard(node)));
             }
             DataEvent::FullDisk { place, for_ms } => {
@@ -217,7 +217,7 @@ impl Simulation {
             }
         } else if data_run.is_quiet {
             for node in ownership.replaced.keys().filter(|node| !ownership.discarding.contains(node)) {
-                data_run.check.allow_discard(world, world.index_of(*node).expect("it is a host of the world"));
+                data_run.check.allow_discard(world, world.index_of(*node).expect("the host exists"));
                 owners::propose(world, owners::ordering(DataOrder::Discard(*node)));
             }
         }

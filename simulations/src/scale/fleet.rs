@@ -159,7 +159,7 @@ impl Fleet {
     }
 
     async fn add_links(&self) -> Result<(), String> {
-        let leader = self.world.leader().and_then(|leader| self.node(leader).service()).ok_or("nobody leads")?;
+        let leader = self.world.leader().and_then(|leader| self.node(leader).service()).ok_or("there is no leader")?;
         for first in (0..self.size.links - 1).step_by(LINK_BATCH_SIZE) {
             let mut adding = JoinSet::new();
             for link in (first..self.size.links - 1).take(LINK_BATCH_SIZE) {
@@ -192,7 +192,7 @@ impl Fleet {
     /// Fails if there is no leader.
     pub fn state(&self) -> Result<Arc<ClusterState>, String> {
         let leader = self.world.leader().and_then(|leader| self.node(leader).control().group());
-        Ok(leader.ok_or("nobody leads")?.state())
+        Ok(leader.ok_or("there is no leader")?.state())
     }
 
     fn listen_address(&self, link: usize) -> SocketAddr {

@@ -154,7 +154,7 @@ pub(super) fn block(world: &World, firewall: &Firewall) {
 }
 
 pub(super) async fn promote(world: &World, standby: &str) -> Result<(), String> {
-    let index = NAMES.iter().position(|name| *name == standby).ok_or("the standby is no node")?;
+    let index = NAMES.iter().position(|name| *name == standby).ok_or("the standby is not a known node")?;
     growth::propose(world, owners::ordering(DataOrder::Promote(node_id(world, index)?))).await
 }
 

@@ -201,7 +201,7 @@ fn draw_workloads(rng: &mut StdRng, count: usize) -> Vec<WorkloadPlan> {
         let on = if rng.random_bool(0.5) { Vec::new() } else { draw_list(rng, count, policy) };
         let consumer_count = rng.random_range(0..=2);
         workloads.push(WorkloadPlan {
-            name: name.parse().expect("the names of the modes are valid"),
+            name: name.parse().expect("valid name"),
             policy,
             on,
             consumers: draw_distinct(rng, count, consumer_count),

@@ -27,7 +27,7 @@ impl World {
     /// # Errors
     /// Fails if no backup can be taken.
     pub async fn backup(&self) -> Result<Backup, String> {
-        let node = self.control().ok_or("no control node runs")?;
+        let node = self.control().ok_or("no control node is running")?;
         let (backup, _) = Backup::take(node.control()).await.map_err(|refusal| refusal.to_string())?;
         codec::decode(&backup.encode()).map_err(|error| error.to_string())
     }

@@ -119,7 +119,7 @@ impl World {
             let detached = node.detach(stragglers).await;
             if detached.is_ok() {
                 fabric.keep_listeners(host);
-                node.hand_over().await.expect("the simulated port keeps everything");
+                node.hand_over().await.expect("the simulated handover cannot fail");
                 fabric.end_worker(host);
                 disk.kill();
                 node.kill();

@@ -68,7 +68,7 @@ impl World {
             if let Some(Err(_)) = self.hand_over(&[index], stragglers).await.pop() {
                 continue;
             }
-            self.take_over(index).await.expect("a worker starts from the disk that the last one has left");
+            self.take_over(index).await.expect("the new worker should start from the existing disk");
             replaced.push(index);
         }
         replaced

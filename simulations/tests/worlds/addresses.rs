@@ -74,7 +74,7 @@ fn session_upgrades_from_tcp_to_udp_on_the_dialled_address() {
         let stall = flow.busy(seconds(60)).await;
         assert!(stall < seconds(1), "{stall:?}");
         assert!(!is_over_tcp(&fleet));
-        assert_eq!(fleet.session(fleet.web, AMS).generation, session, "the session has lasted");
+        assert_eq!(fleet.session(fleet.web, AMS).generation, session, "the session should not have reconnected");
     });
 }
 
@@ -86,7 +86,7 @@ fn a_target_is_reached_although_its_first_address_drops_packets() {
         fleet.world.fabric.name_addresses("database", &addresses);
         retarget(&fleet, "database").await;
         within("a connection", ms(400), fleet.open()).await.echo().await;
-        assert!(tokio::time::timeout(seconds(15), fleet.accept()).await.is_err(), "the target got a second one");
+        assert!(tokio::time::timeout(seconds(15), fleet.accept()).await.is_err(), "the target got a second connection");
     });
 }
 
@@ -100,7 +100,7 @@ fn reaches_seeds_control_nodes_and_relays_whose_first_address_drops_packets() {
         let new = fleet.world.add(HostPlan { name: "new", role: Role::Node });
         // The first seed address in every simulation is down, and takes 4 s to time out.
         Box::pin(within("the join", seconds(6), fleet.world.join(new))).await.unwrap();
-        until("it has a snapshot and a session", seconds(3), || fleet.session_is_up(new, AMS)).await;
+        until("the new node has a snapshot and a session", seconds(3), || fleet.session_is_up(new, AMS)).await;
     });
 }
 

@@ -66,7 +66,7 @@ fn dead_node_alert_is_sent_once_despite_leader_failure() {
             .hosts
             .iter()
             .position(|host| host.node.as_ref().is_some_and(|node| node.components().alert.is_notifying()));
-        let leader = leader.expect("one of them leads");
+        let leader = leader.expect("a control node should be the leader");
         let waiting = world.hosts[leader].node.as_ref().unwrap().components().alert.list().unwrap().waiting;
         world.crash(leader);
         world.receiver.set_down(false);
@@ -82,7 +82,7 @@ fn dead_node_alert_is_sent_once_despite_leader_failure() {
         assert!(matches!(&sent[..], [_, (AlertKind::End, ..)]), "{sent:?}");
         world.start(leader).await.unwrap();
         observe(&world, &seen, 400).await;
-        assert_eq!(web_alerts(&world).len(), 2, "nobody repeats it");
+        assert_eq!(web_alerts(&world).len(), 2, "the alert must not be repeated");
     });
 }
 
@@ -171,7 +171,7 @@ fn relay_unreachable_by_most_nodes_raises_alert_and_becomes_last_resort() {
         assert_eq!((fleet.current_relay(), states(&fleet)), (FRA, [RelayState::Unreachable; 2]));
 
         fleet.world.fabric.heal();
-        until_slowly("it is assigned again", seconds(40), || fleet.assigned_relays().contains(&fra)).await;
+        until_slowly("the relay is assigned again", seconds(40), || fleet.assigned_relays().contains(&fra)).await;
         observe(&fleet.world, &seen, 330).await;
         let sent = unreachable_alerts(&fleet.world);
         assert!(matches!(&sent[..], [_, (AlertKind::End, _)]), "{sent:?}");
@@ -193,7 +193,7 @@ fn unreachable_reports_during_relay_update_count_only_if_they_persist() {
             let mut fleet = Fleet::new(44, PathCondition::default(), 1).await;
             let is_missed = |fleet: &Fleet| fleet.fleet_status().relays.list[FRA].state == RelayState::Unreachable;
             fleet.world.hand_over(&[FRA], Stragglers::Defer).await.remove(0).unwrap();
-            until_slowly("most nodes cannot reach it", seconds(10), || is_missed(&fleet)).await;
+            until_slowly("most nodes cannot reach the relay", seconds(10), || is_missed(&fleet)).await;
             for node in [fleet.web, fleet.db] {
                 fleet.cut_both(node, FRA, persists);
             }

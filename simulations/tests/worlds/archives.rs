@@ -71,7 +71,7 @@ fn an_archive_reaches_every_node_from_any_one_control_node() {
         let id = Digest([1; 32]);
         let far = CONTROLS.into_iter().find(|node| !sources(&world).contains(node)).unwrap();
         upload(&world, far, id).await;
-        within("a control node fetches it for web", seconds(10), fetch(&world, id)).await.unwrap();
+        within("a control node fetches the archive for web", seconds(10), fetch(&world, id)).await.unwrap();
 
         let id = Digest([2; 32]);
         let began = Instant::now();
@@ -84,7 +84,7 @@ fn an_archive_reaches_every_node_from_any_one_control_node() {
             assert!(began.elapsed() < seconds(10), "{others:?}");
             sleep(ms(100)).await;
         }
-        assert_eq!(releases(&world, WEB).received_bytes(), BYTES, "a plain node gets only what it asks for");
+        assert_eq!(releases(&world, WEB).received_bytes(), BYTES, "a plain node should fetch only what it requested");
     });
 }
 
@@ -117,13 +117,13 @@ fn skips_control_node_that_sends_corrupt_data() {
             within("the fetch ends", seconds(30), fetch(&world, id)).await.unwrap();
             releases(&world, liar).set_defect(None);
         }
-        assert_eq!(releases(&world, WEB).received_bytes(), 3 * BYTES, "one of the two was asked first");
+        assert_eq!(releases(&world, WEB).received_bytes(), 3 * BYTES, "the corrupt source should have been tried once");
 
         let id = world.upload_release_of("0.4.0", BYTES).id;
         for liar in CONTROLS {
             releases(&world, liar).set_defect(Some(ReleaseDefect::WrongBytes));
         }
-        let refusal = within("the node gives up", seconds(60), fetch(&world, id)).await.unwrap_err();
+        let refusal = within("the node aborts the fetch", seconds(60), fetch(&world, id)).await.unwrap_err();
         assert_eq!(refusal.code, code::RELEASE_DAMAGED);
     });
 }
@@ -133,7 +133,8 @@ fn every_node_stops_searching_for_an_unavailable_archive() {
     run(|| async {
         let world = world().await;
         let id = Digest([1; 32]);
-        let refusal = within("web gives up", ARCHIVE_STALL_MAX + seconds(5), fetch(&world, id)).await.unwrap_err();
+        let refusal =
+            within("web aborts the fetch", ARCHIVE_STALL_MAX + seconds(5), fetch(&world, id)).await.unwrap_err();
         assert_eq!(refusal.code, code::RELEASE_UNAVAILABLE, "{refusal}");
         // If a control node were still searching for the archive, it would find it now.
         sleep(seconds(1)).await;

@@ -74,7 +74,7 @@ fn paused_subscriber_gets_every_message_and_circuit_stays_open() {
         let mut other = fleet.open().await;
         assert!(outlasts_a_pause(&mut fleet).await);
         within("the other flow", seconds(1), other.echo()).await;
-        until("idle flows hold nothing", seconds(5), || buffered(&fleet) == [0, 0]).await;
+        until("idle flows release their buffers", seconds(5), || buffered(&fleet) == [0, 0]).await;
     });
 }
 
@@ -86,7 +86,7 @@ fn stalled_readers_are_counted_in_budgets_and_do_not_block_transfers() {
             let mut fleet = Fleet::new(621, far_apart(), 1).await;
             let alone = download(&mut fleet.open().await, TRANSFER_BYTES).await;
             let mut stalled = stall(&mut fleet, count, after_bytes).await;
-            until("stalled flows give up their lanes", seconds(5), || !fleet.node(fleet.db).relays().flows.has_lanes())
+            until("stalled flows release their lanes", seconds(5), || !fleet.node(fleet.db).relays().flows.has_lanes())
                 .await;
 
             // Compute the buffered bytes from the applications' side, independently of the nodes' accounting.
@@ -99,14 +99,17 @@ fn stalled_readers_are_counted_in_budgets_and_do_not_block_transfers() {
             let mut reader = fleet.open().await;
             let beginning = download(&mut reader, 5 << 20).await;
             let beside = download(&mut reader, TRANSFER_BYTES).await;
-            assert!(beginning < seconds(2) && beside < alone * 11 / 10, "{beginning:?}, {beside:?}, {alone:?} alone");
+            assert!(
+                beginning < seconds(2) && beside < alone * 11 / 10,
+                "first: {beginning:?}, concurrent: {beside:?}, alone: {alone:?}"
+            );
 
             for (flow, unread) in stalled.iter_mut().step_by(2) {
                 let rest = receive(&mut *flow.near.read, 7, after_bytes, *unread);
-                assert_eq!(within("the rest", seconds(5), rest).await, Ok(()));
+                assert_eq!(within("the remaining data", seconds(5), rest).await, Ok(()));
             }
             drop(stalled);
-            until("all is given back", seconds(5), || buffered(&fleet) == [0, 0]).await;
+            until("all buffers are released", seconds(5), || buffered(&fleet) == [0, 0]).await;
         });
     }
 }
@@ -166,10 +169,10 @@ fn stalled_flow_survives_reloads_and_still_counts_against_budget() {
         assert!(before > 1 << 20, "{before}");
         for host in [fleet.web, fleet.db] {
             assert_eq!(fleet.world.reload(host).await.unwrap().reset, 0);
-            until("the backlog counts", seconds(3), || buffered(&fleet)[0] >= before).await;
+            until("the backlog is counted", seconds(3), || buffered(&fleet)[0] >= before).await;
         }
-        assert_eq!(within("the rest", seconds(5), receive(&mut *flow.near.read, 7, 0, unread)).await, Ok(()));
-        until("all is given back", seconds(5), || buffered(&fleet) == [0, 0]).await;
+        assert_eq!(within("the remaining data", seconds(5), receive(&mut *flow.near.read, 7, 0, unread)).await, Ok(()));
+        until("all buffers are released", seconds(5), || buffered(&fleet) == [0, 0]).await;
     });
 }
 
@@ -180,6 +183,6 @@ fn peer_without_credit_support_is_limited_by_stream_flow_control() {
         let mut fleet = Fleet::prepared(623, PathCondition::default(), 0, |world| world.install(1, Level(3))).await;
         let (mut flow, unread) = stall(&mut fleet, 1, 0).await.remove(0);
         assert!(unread < 8 << 20, "{unread}");
-        assert_eq!(within("the rest", seconds(5), receive(&mut *flow.near.read, 7, 0, unread)).await, Ok(()));
+        assert_eq!(within("the remaining data", seconds(5), receive(&mut *flow.near.read, 7, 0, unread)).await, Ok(()));
     });
 }

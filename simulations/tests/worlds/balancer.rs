@@ -108,7 +108,7 @@ fn handed_over_connection_is_closed_on_primary_failover() {
         for _ in 0..2 {
             assert_eq!(places.world.reload(WEB).await.unwrap(), Detached { kept: 2, reset: 0 });
         }
-        assert_eq!(places.connect(false).await.map(|client| client.epoch), Some(1), "nobody is refused");
+        assert_eq!(places.connect(false).await.map(|client| client.epoch), Some(1), "no connection should be rejected");
         sleep(seconds(10)).await;
         assert!(writer.is_open().await && reader.is_open().await);
         let status = places.status().unwrap();
@@ -138,7 +138,11 @@ fn handed_over_connection_is_closed_on_primary_failover() {
         sleep(seconds(3)).await;
         assert!(writer.is_open().await);
         places.world.take_over(WEB).await.unwrap();
-        assert_eq!(waiting.await.unwrap().map(|client| client.epoch), Some(3), "it has waited in the backlog");
+        assert_eq!(
+            waiting.await.unwrap().map(|client| client.epoch),
+            Some(3),
+            "the connection should have waited in the backlog"
+        );
         sleep(seconds(1)).await;
         assert!(!writer.is_open().await && reader.is_open().await);
         assert_eq!(places.databases.received(1), 6, "the old primary received a write after the failover");
@@ -151,7 +155,10 @@ fn handed_over_connection_is_closed_on_primary_failover() {
 fn balancer_uses_clusters_database_list_even_without_control_plane() {
     run(|| async {
         let mut places = Places::new(43).await;
-        assert!(places.balancer().is_none() && places.connect(false).await.is_none(), "it is not assigned yet");
+        assert!(
+            places.balancer().is_none() && places.connect(false).await.is_none(),
+            "the balancer is not assigned yet"
+        );
 
         places.list(3).await;
         places.settled(0, 2, seconds(10)).await;
@@ -163,7 +170,7 @@ fn balancer_uses_clusters_database_list_even_without_control_plane() {
         places.settled(0, 4, seconds(10)).await;
         places.list(2).await;
         places.settled(0, 1, seconds(10)).await;
-        assert!(writer.is_open().await && reader.is_open().await, "a change of the list drops nothing");
+        assert!(writer.is_open().await && reader.is_open().await, "a list change must not drop connections");
         places.list(4).await;
         places.settled(0, 3, seconds(10)).await;
 
@@ -172,7 +179,7 @@ fn balancer_uses_clusters_database_list_even_without_control_plane() {
         sleep(seconds(40)).await;
         places.databases.fail_over(1);
         places.settled(1, 2, seconds(10)).await;
-        assert!(!writer.is_open().await, "its node is gone");
+        assert!(!writer.is_open().await, "the connection to the old primary should close");
         let mut writer = places.connect(false).await.expect("the write port routes to db-1");
         assert_eq!(writer.epoch, 2);
 
@@ -181,17 +188,17 @@ fn balancer_uses_clusters_database_list_even_without_control_plane() {
         places.world.start(WEB).await.unwrap();
         places.settled(1, 2, seconds(10)).await;
         assert!(!writer.is_open().await);
-        let mut writer = places.connect(false).await.expect("by the snapshot on its disk");
+        let mut writer = places.connect(false).await.expect("the stored snapshot should be used");
 
         places.world.start(AMS).await.unwrap();
-        until("a leader", seconds(10), || places.world.leader() == Some(AMS)).await;
+        until("a leader is elected", seconds(10), || places.world.leader() == Some(AMS)).await;
         places.list(5).await;
         places.settled(1, 3, seconds(20)).await;
-        assert!(writer.is_open().await, "a change of the list drops nothing");
+        assert!(writer.is_open().await, "a list change must not drop connections");
 
         // The balancer stops when it is removed, and starts when it is added again.
         places.world.propose(Action::BalancerRemove { name: orders() }).await.unwrap();
-        until("its end", seconds(10), || places.balancer().is_none()).await;
+        until("the balancer stops", seconds(10), || places.balancer().is_none()).await;
         assert!(!writer.is_open().await && places.connect(false).await.is_none());
         places.list(5).await;
         places.settled(1, 3, seconds(10)).await;
@@ -220,7 +227,7 @@ fn balancer_that_fails_to_start_is_not_reported_as_unconfigured() {
         let is_assigned =
             || node.context().snapshot().is_some_and(|snapshot| snapshot.content.balancers.contains_key(&orders()));
         until("the balancer is assigned", seconds(10), is_assigned).await;
-        assert_eq!(balancer_problems(), Vec::<String>::new(), "a start may take a moment");
+        assert_eq!(balancer_problems(), Vec::<String>::new(), "no problem should be reported during startup");
 
         sleep(seconds(11)).await;
         assert!(places.balancer().is_none());
@@ -245,7 +252,7 @@ fn balancer_learns_epochs_seen_by_another_balancer() {
         places.settled(1, 1, seconds(10)).await;
         let consensus = places.world.hosts[AMS].node.as_ref().unwrap().control().consensus.clone().unwrap();
         let agreed = || consensus.state().database_epochs.get(&orders())?.get("db-1").map(|known| known.epoch);
-        until("the epoch is agreed on", seconds(30), || agreed() == Some(2)).await;
+        until("the epoch is committed", seconds(30), || agreed() == Some(2)).await;
 
         places.databases.stop(1);
         places.databases.stop(2);
@@ -259,7 +266,7 @@ fn balancer_learns_epochs_seen_by_another_balancer() {
         };
         let outdated = "db-0 may be a former primary: its database epoch is older than epoch 2";
         let refuses = || status().is_some_and(|why| why.contains(outdated));
-        until("it refuses writes to the old primary", seconds(20), refuses).await;
+        until("the balancer rejects writes to the old primary", seconds(20), refuses).await;
     });
 }
 
@@ -286,7 +293,7 @@ fn link_accepts_proxy_headers_only_from_trusted_hosts() {
             }
             received
         };
-        assert_eq!(received(&fleet, &bytes).await, bytes, "nobody is trusted yet");
+        assert_eq!(received(&fleet, &bytes).await, bytes, "no proxy is trusted yet");
 
         fleet.world.trust_proxies(web, TrustedSources::parse([host.ip().to_string().as_str()]).unwrap());
         fleet.crash(web);
@@ -295,7 +302,7 @@ fn link_accepts_proxy_headers_only_from_trusted_hosts() {
         assert_eq!(received(&fleet, &bytes).await, b"SELECT 1");
         let mut without = fleet.connect(NEAR_PORT).await;
         write_all(&mut without, b"SELECT 1").await;
-        assert_eq!(within("it is reset", seconds(5), ended(&mut *without.read)).await, End::Reset);
+        assert_eq!(within("the connection is reset", seconds(5), ended(&mut *without.read)).await, End::Reset);
     });
 }
 

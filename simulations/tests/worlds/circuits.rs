@@ -58,7 +58,8 @@ fn each_relay_that_takes_new_connections_has_a_circuit() {
     run(|| async {
         let mut fleet = Fleet::new(110, PathCondition::default(), 2).await;
         // A circuit that was opened before all relays were known closes after a minute.
-        until("each has one", seconds(70), || circuit_relays(&fleet) == fleet.assigned_relays()).await;
+        until("each assigned relay has a circuit", seconds(70), || circuit_relays(&fleet) == fleet.assigned_relays())
+            .await;
         assert_eq!(fleet.assigned_relays().len(), usize::from(SPREAD_DEFAULT));
         let before = admitted(&fleet);
         let mut open = Vec::new();
@@ -75,22 +76,25 @@ fn each_relay_that_takes_new_connections_has_a_circuit() {
                 .map(|circuit| circuit.flows)
                 .sum();
             let admitted = admitted - before[&relay];
-            assert!(admitted >= carried, "{relay} carries {carried} and has admitted {admitted}, those ahead too");
-            assert_eq!(admitted > 0, carried > 0, "{relay} carries what it has admitted");
+            assert!(
+                admitted >= carried,
+                "{relay} carries {carried} flows and admitted {admitted}, including prefetched tunnels"
+            );
+            assert_eq!(admitted > 0, carried > 0, "{relay} should carry flows only if it admitted some");
         }
-        let link = fleet.status(fleet.web).links.into_iter().next().expect("the link is there");
+        let link = fleet.status(fleet.web).links.into_iter().next().expect("the link exists");
         assert_eq!(link.flows_by_circuit.len(), 2);
         assert!(link.flows_by_circuit.values().all(|on| on.flows == 5 && on.relay.is_some() && on.why.is_some()));
 
         let dead = fleet.current_relay();
         fleet.crash(dead);
         go_on(&mut open).await;
-        until("another relay takes new connections", seconds(15), || {
+        until("another relay is assigned", seconds(15), || {
             let assigned = fleet.assigned_relays();
             assigned.len() == usize::from(SPREAD_DEFAULT) && !assigned.contains(&fleet.id(dead))
         })
         .await;
-        until("each of them has a circuit", seconds(15), || {
+        until("each assigned relay has a circuit", seconds(15), || {
             let there: BTreeSet<NodeId> = fleet
                 .circuits(fleet.web)
                 .iter()
@@ -115,7 +119,7 @@ fn link_spread_sets_the_number_of_relays() {
         let mut fleet = Fleet::new(115, PathCondition::default(), 2).await;
         let spread = |link, spread| Action::LinkSpread { link, spread };
         fleet.world.propose(spread(LinkId(1), 3)).await.unwrap();
-        until("three take new connections", seconds(15), || fleet.assigned_relays().len() == 3).await;
+        until("three relays are assigned", seconds(15), || fleet.assigned_relays().len() == 3).await;
         fleet.settled().await;
         let mut open = Vec::new();
         for _ in 0..9 {
@@ -124,11 +128,11 @@ fn link_spread_sets_the_number_of_relays() {
         assert_eq!(flows(&fleet).into_values().collect::<Vec<_>>(), [3, 3, 3]);
         let carry: BTreeSet<Option<NodeId>> =
             fleet.circuits(fleet.web).into_iter().map(|circuit| circuit.relay).collect();
-        assert_eq!(carry.len(), 3, "each on a relay of its own");
+        assert_eq!(carry.len(), 3, "each circuit should use a different relay");
         assert_eq!(fleet.status(fleet.web).links[0].spread, 3);
 
         fleet.world.propose(spread(LinkId(1), 1)).await.unwrap();
-        let took = until("one takes them", seconds(35), || fleet.assigned_relays().len() == 1).await;
+        let took = until("only one relay is assigned", seconds(35), || fleet.assigned_relays().len() == 1).await;
         assert!(took >= seconds(30), "{took:?}");
         assert!(circuit_relays(&fleet).iter().all(|relay| fleet.assigned_relays() == [*relay]));
         go_on(&mut open).await;
@@ -139,9 +143,9 @@ fn link_spread_sets_the_number_of_relays() {
         let web = fleet.web;
         let db = fleet.db;
         let back = fleet.world.link("back", &[db], BACK, web, BACK + 1).await.unwrap();
-        until("the other link's spread counts", seconds(15), || fleet.assigned_relays().len() == 2).await;
+        until("the other link's spread applies", seconds(15), || fleet.assigned_relays().len() == 2).await;
         fleet.world.propose(Action::LinkRemove { link: back }).await.unwrap();
-        until("and counts no more", seconds(35), || fleet.assigned_relays().len() == 1).await;
+        until("the removed link's spread no longer applies", seconds(35), || fleet.assigned_relays().len() == 1).await;
         go_on(&mut open).await;
     });
 }
@@ -157,24 +161,24 @@ fn a_surplus_circuit_closes_after_a_minute_without_a_flow() {
         let id = fleet.id(drained);
         let drain = |draining| Action::RelayDrain { relay: id, draining };
         fleet.world.propose(drain(true)).await.unwrap();
-        until("each circuit has left it", seconds(2), || !circuit_relays(&fleet).contains(&id)).await;
+        until("all circuits have left the relay", seconds(2), || !circuit_relays(&fleet).contains(&id)).await;
         go_on(&mut open).await;
         tokio::time::sleep(seconds(100)).await;
-        assert_eq!(fleet.circuits(fleet.web).len(), 2, "both carry flows");
+        assert_eq!(fleet.circuits(fleet.web).len(), 2, "both circuits still have flows");
         go_on(&mut open).await;
 
         drop(open.pop());
         tokio::time::sleep(seconds(55)).await;
         assert_eq!(circuit_relays(&fleet).len(), 2);
-        until("the empty one is closed", seconds(12), || fleet.circuits(fleet.web).len() == 1).await;
-        until("at both ends", seconds(2), || fleet.circuits(fleet.db).len() == 1).await;
+        until("the empty circuit is closed", seconds(12), || fleet.circuits(fleet.web).len() == 1).await;
+        until("the target closes the circuit too", seconds(2), || fleet.circuits(fleet.db).len() == 1).await;
         go_on(&mut open).await;
         drop(open.pop());
         tokio::time::sleep(seconds(120)).await;
-        assert_eq!(circuit_relays(&fleet).len(), 1, "one stays open");
+        assert_eq!(circuit_relays(&fleet).len(), 1, "the last circuit should stay open");
 
         fleet.world.propose(drain(false)).await.unwrap();
-        until("it has a circuit again", seconds(20), || circuit_relays(&fleet).contains(&id)).await;
+        until("the relay has a circuit again", seconds(20), || circuit_relays(&fleet).contains(&id)).await;
         fleet.settled().await;
         for _ in 0..4 {
             open.push(fleet.open().await);
@@ -191,7 +195,7 @@ fn rejected_flow_opens_exactly_once_on_another_circuit() {
     run(|| async {
         let fleet = Fleet::new(112, PathCondition::default(), 1).await;
         let circuits: Vec<Circuit> = fleet.circuits(fleet.web);
-        let refusing = circuits[0].relay.expect("a relay carries it");
+        let refusing = circuits[0].relay.expect("the circuit has a relay");
         let session = fleet.node(fleet.db).relays().session(refusing).expect("the session is established").connection;
         let gone = NodeRequest::Unregister { link: LinkId(1), generation: Generation(u64::MAX) };
         let mut held = Vec::new();
@@ -200,11 +204,11 @@ fn rejected_flow_opens_exactly_once_on_another_circuit() {
             assert_eq!(done.ok(), Some(NodeResponse::Done));
             let mut near = fleet.connect(NEAR_PORT).await;
             send(&mut *near.write, number, 0, 60_000).await.unwrap();
-            let mut far = within("the target gets it", seconds(5), fleet.accept()).await;
+            let mut far = within("the target accepts the connection", seconds(5), fleet.accept()).await;
             assert_eq!(receive(&mut *far.read, number, 0, 60_000).await, Ok(()));
             assert_eq!(fleet.circuit().and_then(|circuit| circuit.relay), circuits[1].relay);
             let second = tokio::time::timeout(seconds(15), fleet.accept()).await;
-            assert!(second.is_err(), "it was connected twice");
+            assert!(second.is_err(), "the target got a duplicate connection");
             send(&mut *far.write, number, 0, 100).await.unwrap();
             assert_eq!(receive(&mut *near.read, number, 0, 100).await, Ok(()));
             // This keeps the fewest flows on the rejecting relay's circuit, so that it is tried first each time.
@@ -226,15 +230,15 @@ fn retries_to_the_only_relay_are_rate_limited() {
         let drain = |draining| Action::RelayDrain { relay: id, draining };
         let refused = || fleet.service(only).counters.refused.get("RELAY_DRAINING").copied().unwrap_or_default();
         fleet.world.propose(drain(true)).await.unwrap();
-        until("the nodes know", seconds(2), || fleet.node(fleet.web).relays().is_draining(id)).await;
+        until("the nodes are notified", seconds(2), || fleet.node(fleet.web).relays().is_draining(id)).await;
 
         let mut late = fleet.connect(NEAR_PORT).await;
-        assert_eq!(within("it is reset", seconds(9), ended(&mut *late.read)).await, End::Reset);
+        assert_eq!(within("the connection is reset", seconds(9), ended(&mut *late.read)).await, End::Reset);
         tokio::time::sleep(ms(200)).await;
         let counted = fleet.status(fleet.web).flows.refused_by_reason;
         assert_eq!(counted["consumer"]["RELAY_DRAINING"], 1, "{counted:?}");
         let before = refused();
-        assert!((5..=9).contains(&before), "{before} in the 8 s that it waited");
+        assert!((5..=9).contains(&before), "{before} rejections in 8 s");
         let status = fleet.status(fleet.web);
         assert!(
             status.circuits.iter().all(|circuit| circuit.takes_flows.contains("is draining")),
@@ -250,10 +254,10 @@ fn retries_to_the_only_relay_are_rate_limited() {
         }
         tokio::time::sleep(seconds(5)).await;
         let asked = refused() - before;
-        assert!((3..=6).contains(&asked), "{asked} times in 5 s by 40 tunnels");
+        assert!((3..=6).contains(&asked), "40 tunnels made {asked} requests in 5 s");
         fleet.world.propose(drain(false)).await.unwrap();
         let began = tokio::time::Instant::now();
-        until("status says why flows wait", seconds(1), || {
+        until("the status shows why flows are waiting", seconds(1), || {
             let status = fleet.status(fleet.web);
             let shows_refusal =
                 |circuit: &Circuit| circuit.takes_flows.contains("rejected connections (RELAY_DRAINING)");
@@ -262,7 +266,7 @@ fn retries_to_the_only_relay_are_rate_limited() {
         .await;
         let mut held = Vec::new();
         for _ in &waiting {
-            held.push(within("each opens", seconds(2), fleet.accept()).await);
+            held.push(within("each flow opens", seconds(2), fleet.accept()).await);
         }
         println!("all open {:?} after the relay's return was agreed", began.elapsed());
         assert!(began.elapsed() < seconds(2));
@@ -296,10 +300,13 @@ fn flow_opened_on_closing_circuit_is_retried_on_another() {
             near.push(tcp);
         }
         tokio::time::sleep(ms(150)).await;
-        assert!(fleet.pair().is_some_and(|pair| pair.circuits.values().any(|known| known.closing)), "it was met");
+        assert!(
+            fleet.pair().is_some_and(|pair| pair.circuits.values().any(|known| known.closing)),
+            "a circuit should be closing"
+        );
         let mut held = Vec::new();
         for _ in 0..2 {
-            let mut far = within("the target gets it", seconds(5), target.accept()).await.unwrap();
+            let mut far = within("the target accepts the connection", seconds(5), target.accept()).await.unwrap();
             assert_eq!(receive(&mut *far.read, 7, 0, 30_000).await, Ok(()));
             send(&mut *far.write, 8, 0, 100).await.unwrap();
             held.push(far);
@@ -309,8 +316,11 @@ fn flow_opened_on_closing_circuit_is_retried_on_another() {
             assert_eq!(within("the response arrives", seconds(5), response).await, Ok(()));
         }
         let third = tokio::time::timeout(seconds(15), target.accept()).await;
-        assert!(third.is_err(), "one was connected twice");
+        assert!(third.is_err(), "the target got a duplicate connection");
         until("the surplus circuit is closed", seconds(5), || fleet.circuits(web).len() == 1).await;
-        assert!(fleet.circuits(db).iter().all(|circuit| circuit.flows == 2), "both are on the one that stays");
+        assert!(
+            fleet.circuits(db).iter().all(|circuit| circuit.flows == 2),
+            "both flows should use the remaining circuit"
+        );
     });
 }

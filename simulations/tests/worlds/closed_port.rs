@@ -27,7 +27,7 @@ fn icmp_errors_speed_up_failover_from_killed_relay() {
                 assert!(expected.contains(&stall), "ICMP {icmp}: {stall:?}");
                 fleet.start(relay).await;
                 let is_back = || [fleet.web, fleet.db].iter().all(|end| fleet.session_is_up(*end, relay));
-                until_slowly("it is back", seconds(30), is_back).await;
+                until_slowly("the node has recovered", seconds(30), is_back).await;
             }
         });
     }

@@ -45,7 +45,7 @@ async fn set_secret(world: &World, text: &str) {
 
 async fn ask(world: &World, index: usize, request: ControlRequest) -> ControlResponse {
     let control = world.hosts[index].node.as_ref().unwrap().control();
-    until("it is connected to a control node", seconds(20), || !control.connections().is_empty()).await;
+    until("the node is connected to a control node", seconds(20), || !control.connections().is_empty()).await;
     let connection = control.connections().into_values().next().unwrap();
     connection.call_at(control.level(), &request, CALL_TIMEOUT).await.unwrap()
 }
@@ -95,10 +95,16 @@ fn compromised_plain_node_can_use_its_own_links_until_removed() {
             (vec!["link sql has one consumer less".to_owned()], [name("sql")].into())
         );
         let gone = state(&fleet.world).forced_removal(fleet.id(db)).changes.concat();
-        assert!(gone.starts_with("link sql from web=") && gone.contains(" to db="), "it can be added again: {gone}");
+        assert!(
+            gone.starts_with("link sql from web=") && gone.contains(" to db="),
+            "the removed link should be listed in full: {gone}"
+        );
         remove_by_force(&fleet.world, stolen).await;
-        assert_eq!(within("its flow ends", REVOKED_WITHIN, ended(&mut *theirs.far.read)).await, End::Reset);
-        until("the relay refuses it", REVOKED_WITHIN, || !fleet.session_is_up(stolen, fra)).await;
+        assert_eq!(
+            within("the removed node's flow ends", REVOKED_WITHIN, ended(&mut *theirs.far.read)).await,
+            End::Reset
+        );
+        until("the relay rejects the node", REVOKED_WITHIN, || !fleet.session_is_up(stolen, fra)).await;
         assert!(!fleet.node(db).context().snapshot().unwrap().content.revoked_nodes.contains(&fleet.id(stolen)));
         ours.busy(seconds(1)).await;
     });
@@ -122,7 +128,7 @@ fn compromised_plain_node_reads_only_the_secrets_listed_on_removal() {
         let key = |secret: &Name| before.workloads.secrets.newest(secret).unwrap().1.sealed.key;
         let ids: BTreeSet<SecretKeyId> = before.workloads.secrets.0.keys().map(key).collect();
         let ControlResponse::SecretKeys(given) = ask(&world, stolen, ControlRequest::SecretKeys { ids }).await else {
-            panic!("it gets no keys");
+            panic!("expected a key response");
         };
         let listed = before.forced_removal(world.hosts[stolen].id.unwrap());
         assert_eq!(listed.secrets, [api(), name("only")].into());
@@ -133,7 +139,7 @@ fn compromised_plain_node_reads_only_the_secrets_listed_on_removal() {
         assert_eq!(after.workloads.workloads[&api()].spec.policy.replicas, 1);
         assert!(
             !after.workloads.workloads[&name("only")].is_wanted(),
-            "it must not move to a node that was not listed"
+            "the workload must not move to an unlisted node"
         );
         sleep(seconds(15)).await;
         assert!(world.replicas.places(&api()).contains(&host(db)));
@@ -154,8 +160,8 @@ fn compromised_relay_can_forward_and_vote_until_removed() {
         change(&fleet.world, WorkloadAction::Put { name: api(), spec: voted, changed: None }).await;
         let mut flow = fleet.open().await;
         let view = fleet.node(stolen).context().snapshot().unwrap().content.clone();
-        assert!(view.policy.unwrap().routes[&SQL].consumers.contains(&fleet.id(web)), "it sees who may talk");
-        assert!(view.links.is_empty(), "it has no grant");
+        assert!(view.policy.unwrap().routes[&SQL].consumers.contains(&fleet.id(web)), "a relay can read the policy");
+        assert!(view.links.is_empty(), "a relay must have no grants");
         let ids = fleet.node(AMS).context().keyring.ids();
         let given = ask(&fleet.world, stolen, ControlRequest::SecretKeys { ids }).await;
         assert!(matches!(&given, ControlResponse::SecretKeys(keys) if keys.is_empty()), "{given:?}");
@@ -165,7 +171,7 @@ fn compromised_relay_can_forward_and_vote_until_removed() {
         assert_eq!(fleet.world.propose(Action::NodeRemove { node }).await.unwrap_err().code.as_str(), "NODE_VOTES");
         remove_by_force(&fleet.world, stolen).await;
         let is_left = || [web, fleet.db].iter().all(|index| !fleet.session_is_up(*index, stolen));
-        until("nodes have left it", REVOKED_WITHIN, is_left).await;
+        until("all nodes have left the relay", REVOKED_WITHIN, is_left).await;
         flow.busy(seconds(2)).await;
     });
 }
@@ -195,7 +201,7 @@ fn compromised_control_node_can_change_cluster_within_node_limits_until_removed(
         service.propose(Action::LinkAdd { name: name("shell"), link }, None).await.unwrap();
         sleep(seconds(3)).await;
         let mut near = fleet.connect(2_222).await;
-        assert_eq!(within("it is refused", seconds(10), ended(&mut *near.read)).await, End::Reset);
+        assert_eq!(within("the connection is rejected", seconds(10), ended(&mut *near.read)).await, End::Reset);
         assert!(tokio::time::timeout(seconds(1), closed.accept()).await.is_err(), "the target was reached");
         fleet.open().await.echo().await;
         // The stolen node has the key of every secret, but cannot approve the keys of another control node.
@@ -211,7 +217,10 @@ fn compromised_control_node_can_change_cluster_within_node_limits_until_removed(
         assert!(state(&fleet.world).tokens[&token.id()].revoked.is_some());
         let refuses =
             |index: usize| fleet.node(index).context().credentials.trust.current().revoked_nodes.contains(&node);
-        until("all refuse it", REVOKED_WITHIN, || [AMS, fleet.relays[1], web, db].into_iter().all(refuses)).await;
+        until("all nodes reject the removed node", REVOKED_WITHIN, || {
+            [AMS, fleet.relays[1], web, db].into_iter().all(refuses)
+        })
+        .await;
         assert!(fleet.node(stolen).service().unwrap().propose(Action::LinkRemove { link: SQL }, None).await.is_err());
         fleet.open().await.echo().await;
     });
@@ -227,9 +236,9 @@ fn stolen_token_admits_one_host_without_links_until_revoked() {
         fleet.world.enrolled(first, node);
         fleet.start(first).await;
         cannot_change_the_cluster(&fleet.world, first).await;
-        until("it has a snapshot", seconds(10), || fleet.node(first).context().snapshot().is_some()).await;
+        until("the node has a snapshot", seconds(10), || fleet.node(first).context().snapshot().is_some()).await;
         assert!(fleet.node(first).context().snapshot().unwrap().content.links.is_empty());
-        assert!(fleet.node(first).control().group().is_none(), "it received the log");
+        assert!(fleet.node(first).control().group().is_none(), "the node must not receive the log");
         assert_eq!(fleet.world.enrolment(second, token).unwrap().await.unwrap_err().code(), "TOKEN_USED");
 
         let token = fleet.world.token(Role::Control, Duration::from_hours(1)).await.unwrap();
@@ -257,7 +266,10 @@ fn stolen_backup_reveals_its_secrets_but_grants_no_access() {
         let identity = fleet.node(AMS).context().stored_identity();
         let issuing = identity.issuing().unwrap();
         for key in [identity.key(), issuing.issuer, issuing.snapshot] {
-            assert!(!bytes.windows(32).any(|window| window == key.seed().as_slice()), "it holds a private key");
+            assert!(
+                !bytes.windows(32).any(|window| window == key.seed().as_slice()),
+                "the backup contains a private key"
+            );
         }
         let control = fleet.node(AMS).control();
         secrets::set(control, &name("password"), &SecretValue::new(b"another".to_vec())).await.unwrap();

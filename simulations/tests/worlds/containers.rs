@@ -115,7 +115,7 @@ async fn expect(world: &World, what: &str, limit: u64, mut is: impl FnMut() -> b
     waited.unwrap_or_else(|_| {
         let seen = replicas(world);
         let all = [containers(world, A), containers(world, B)];
-        panic!("not within {limit} s: {what}\n{seen:?}\n{all:?}\n{:?}", record(world))
+        panic!("timed out after {limit} s: {what}\n{seen:?}\n{all:?}\n{:?}", record(world))
     })
 }
 
@@ -156,7 +156,7 @@ fn av5_containers_of_each_kind_fail_over_without_registry_and_control_plane() {
             world.crash(A);
             runs_only(&world, B, "v1", 10).await;
             world.start(A).await.unwrap();
-            expect(&world, "the reboot's stopped containers are removed", 60, || containers(&world, A).is_empty())
+            expect(&world, "containers stopped by the reboot are removed", 60, || containers(&world, A).is_empty())
                 .await;
             assert_eq!(lost_during(&world, sleep(seconds(1))).await, [], "{kind:?}");
             assert_invariants(&world);
@@ -172,7 +172,7 @@ fn partitioned_container_stops_before_replacement_starts_despite_hung_engine() {
         world.engines.fail(host(A), Some(EngineFault::Hang));
         let before = world.engines.all(&api());
         assert_eq!(lost_during(&world, sleep(seconds(45))).await, []);
-        assert_eq!(world.engines.all(&api()), before, "a silent engine alone ends nothing");
+        assert_eq!(world.engines.all(&api()), before, "an unresponsive engine must not stop the replica");
         cut(&world, A, &[AMS, FRA, PAR, EDGE, B], true);
         runs_only(&world, B, "v1", 11).await;
         world.engines.fail(host(A), None);
@@ -195,7 +195,7 @@ fn engine_start_delayed_past_lease_expiry_runs_nothing() {
         sleep(ms(100)).await;
         cut(&world, A, &[AMS, FRA, PAR, EDGE, B], true);
         runs_only(&world, B, "v1", 11).await;
-        expect(&world, "the late start meets the closed gate", 15, || world.engines.gated_starts() > 0).await;
+        expect(&world, "the late start is blocked by the gate", 15, || world.engines.gated_starts() > 0).await;
         assert_eq!(replicas(&world), [(host(B), "v1".to_owned())]);
         assert_invariants(&world);
     });

@@ -29,7 +29,7 @@ fn existing_and_new_flows_work_without_control_plane() {
 
         let joining = fleet.world.enrolment(late, token).unwrap();
         let began = Instant::now();
-        let refused = joining.await.expect_err("nobody joins without a control node");
+        let refused = joining.await.expect_err("joining requires a control node");
         assert!(began.elapsed() <= seconds(10), "{:?}", began.elapsed());
         assert!(matches!(&refused, SetupError::Join(_)) && refused.code() == "SEEDS_UNREACHABLE", "{refused}");
 
@@ -45,7 +45,7 @@ fn existing_and_new_flows_work_without_control_plane() {
         assert_eq!(fleet.current_relay(), fra);
         fleet.open().await.echo().await;
         tokio::time::sleep(ms(200)).await;
-        assert!(fleet.service(fra).counters.admitted > 0, "its stored policy admits");
+        assert!(fleet.service(fra).counters.admitted > 0, "the relay should use its stored policy");
 
         fleet.start(AMS).await;
         fleet.start(par).await;
@@ -96,8 +96,8 @@ fn rejects_changes_with_clear_error_without_quorum() {
 
 async fn refused_at_once(world: &World) {
     let began = Instant::now();
-    let refused = world.link("second", &[0], 5_002, 1, 5_003).await.expect_err("there is no majority");
-    assert!(began.elapsed() <= ms(10), "refused after {:?}: {refused}", began.elapsed());
+    let refused = world.link("second", &[0], 5_002, 1, 5_003).await.expect_err("there is no quorum");
+    assert!(began.elapsed() <= ms(10), "rejected after {:?}: {refused}", began.elapsed());
     assert!(refused.contains("NO_LEADER"), "{refused}");
     assert!(refused.contains("has had no leader with a quorum for"), "{refused}");
 }
@@ -148,17 +148,17 @@ fn relay_waits_for_policy_when_grant_arrives_first() {
         let fra_id = fleet.id(fra);
         let session = |fleet: &Fleet| {
             let sessions = fleet.status(fleet.db).sessions;
-            sessions.into_iter().find(|session| session.relay == fra_id).expect("there is a session")
+            sessions.into_iter().find(|session| session.relay == fra_id).expect("the session exists")
         };
         assert_eq!(
             (session(&fleet).endpoints, session(&fleet).registered),
             (2, 1),
-            "the grant is there, the policy not"
+            "the grant should arrive before the policy"
         );
-        assert!(session(&fleet).refused.is_empty(), "it waits");
+        assert!(session(&fleet).refused.is_empty(), "the request should wait, not be rejected");
         fleet.cut_both(AMS, fra, false);
         // This is well before the relay would reject a request that has waited for 10 s.
-        until("it is registered", seconds(6), || fleet.service(fra).registrations.contains_key(&link)).await;
+        until("the endpoint is registered", seconds(6), || fleet.service(fra).registrations.contains_key(&link)).await;
         assert_eq!(fleet.service(fra).counters.refused.get("POLICY_MISMATCH"), None);
     });
 }
@@ -174,7 +174,7 @@ pub(crate) fn pass(fleet: &Fleet, time: Duration) {
 pub(crate) async fn is_refused(fleet: &Fleet) {
     let mut near = fleet.connect(NEAR_PORT).await;
     send(&mut *near.write, 1, 0, 10).await.unwrap();
-    assert_eq!(within("the refusal", seconds(70), ended(&mut *near.read)).await, End::Reset);
+    assert_eq!(within("the rejection", seconds(70), ended(&mut *near.read)).await, End::Reset);
 }
 
 // The policy lease lasts 72 h without the control plane. The relay restarts from disk after 70 h, still admits after 71

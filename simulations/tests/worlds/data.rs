@@ -93,10 +93,10 @@ impl Shop {
         edit(&mut spec);
         owners::add(&shop.world, spec).await.unwrap();
         // The first copy may be made before the first write.
-        shop.until("it runs", 30, |shop| shop.runs_on(A)).await;
-        shop.stays("it writes", 3, |shop| shop.runs_on(A)).await;
+        shop.until("the workload runs", 30, |shop| shop.runs_on(A)).await;
+        shop.stays("the workload keeps writing", 3, |shop| shop.runs_on(A)).await;
         shop.settles(A, B).await;
-        shop.stays("it writes what no copy has", 2, |shop| shop.runs_on(A)).await;
+        shop.stays("the workload writes data after the last copy", 2, |shop| shop.runs_on(A)).await;
         shop
     }
 
@@ -104,8 +104,8 @@ impl Shop {
     async fn on_one_host(seed: u64) -> Self {
         let mut shop = Self::empty(seed, Role::Relay).await;
         owners::add(&shop.world, owners::spec(&shop.world, &[A], false)).await.unwrap();
-        shop.until("it runs", 30, |shop| shop.runs_on(A)).await;
-        shop.stays("it writes", 3, |shop| shop.runs_on(A)).await;
+        shop.until("the workload runs", 30, |shop| shop.runs_on(A)).await;
+        shop.stays("the workload keeps writing", 3, |shop| shop.runs_on(A)).await;
         shop
     }
 
@@ -142,7 +142,7 @@ impl Shop {
     async fn await_copy(&mut self, index: usize, kind: KeptKind) -> (WallTime, Image) {
         self.until(&format!("host {index} reports {kind:?}"), 60, |shop| shop.reported_copy(index, kind).is_some())
             .await;
-        self.reported_copy(index, kind).expect("the copy stayed")
+        self.reported_copy(index, kind).expect("the copy should still be reported")
     }
 
     fn trouble(&self, index: usize) -> Option<TroubleKind> {
@@ -183,7 +183,7 @@ impl Shop {
     async fn poll(&mut self, what: &str, limit: Duration, every: Duration, is: impl Fn(&Self) -> bool) -> Duration {
         let began = Instant::now();
         while !is(self) {
-            assert!(began.elapsed() < limit, "not within {limit:?}: {what}\n{}", self.describe());
+            assert!(began.elapsed() < limit, "timed out after {limit:?}: {what}\n{}", self.describe());
             sleep(every).await;
             if self.looked.elapsed() >= LOOK_EVERY {
                 self.look().await;
@@ -206,13 +206,16 @@ impl Shop {
     async fn stays(&mut self, what: &str, lasts: u64, is: impl Fn(&Self) -> bool) {
         let end = Instant::now() + seconds(lasts);
         self.until(what, lasts + 1, |shop| !is(shop) || Instant::now() >= end).await;
-        assert!(is(self), "it does not stay so: {what}\n{}", self.describe());
+        assert!(is(self), "condition stopped holding: {what}\n{}", self.describe());
     }
 
     /// Waits until the workload runs on its owner, and the standby has reported a copy that was made after this call.
     async fn settles_anywhere(&mut self) {
         let since = Instant::now();
-        self.until("it runs, with a fresh copy", 120, |shop| shop.check.has_settled(&shop.world, since).is_ok()).await;
+        self.until("the workload runs and has a fresh copy", 120, |shop| {
+            shop.check.has_settled(&shop.world, since).is_ok()
+        })
+        .await;
         let is_reported = |shop: &Self| {
             let standby = shop.ownership().standby.and_then(|node| shop.world.index_of(node));
             standby.is_some_and(|index| shop.report(index).copy.is_some())
@@ -225,7 +228,7 @@ impl Shop {
         let is_agreed = |shop: &Self| {
             owners::ownership(&shop.world).is_some_and(|ownership| (ownership.owner, ownership.standby) == wanted)
         };
-        self.until(&format!("host {owner} owns it, and host {standby} stands by"), 120, is_agreed).await;
+        self.until(&format!("host {owner} is the owner and host {standby} is the standby"), 120, is_agreed).await;
         self.settles_anywhere().await;
         assert!(is_agreed(self), "{}", self.describe());
     }
@@ -252,13 +255,13 @@ impl Shop {
 
     /// Waits until the owner has been unreachable for long enough, as the command does, and then orders the promotion.
     async fn begin_promotion(&mut self, to: usize) {
-        self.stays("the owner stays", 20, |shop| shop.step().is_none()).await;
+        self.stays("the owner does not change", 20, |shop| shop.step().is_none()).await;
         self.order(DataOrder::Promote(self.id(to))).await;
     }
 
     async fn promote(&mut self, to: usize) {
         self.begin_promotion(to).await;
-        self.until("it runs on the promoted host", 90, |shop| shop.runs_on(to)).await;
+        self.until("the workload runs on the promoted host", 90, |shop| shop.runs_on(to)).await;
     }
 
     /// Waits for the current change to finish. If it was aborted, returns the reason.

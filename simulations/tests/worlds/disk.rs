@@ -232,10 +232,10 @@ fn operations(seed: u64) -> u64 {
 
 #[test]
 fn survives_power_loss_at_every_operation_of_every_commit() {
-    let seeds = std::env::var("POSTROAD_DISK_SEEDS").map_or(6, |text| text.parse().expect("a number of seeds"));
+    let seeds = std::env::var("POSTROAD_DISK_SEEDS").map_or(6, |text| text.parse().expect("valid seed count"));
     for seed in 0..seeds {
         let operations = operations(seed);
-        assert!(operations > 100, "the run is long enough to mean something");
+        assert!(operations > 100, "the run is too short to be meaningful");
         for point in 1..=operations {
             crash_at(seed, point);
         }
@@ -439,7 +439,7 @@ fn reports_zeroed_foreign_swapped_and_missing_files() {
                 disk.overwrite(name, bytes);
             }
             assert_eq!(code(&disk), Err("STORE_FILE_MISSING"));
-            assert_eq!(code(&disk), Err("STORE_FILE_MISSING"), "and is not made by the attempt");
+            assert_eq!(code(&disk), Err("STORE_FILE_MISSING"), "opening must not create the missing file");
         }
         disk.overwrite(name, whole);
     }

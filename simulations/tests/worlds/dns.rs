@@ -125,14 +125,17 @@ fn dead_leader_is_removed_from_dns_and_next_leader_retries_failed_command() {
         until("the dead leader is gone", seconds(45), || lacks_only(Some(dead))).await;
         world.start(dead).await.unwrap();
         serve(&world, dead);
-        until("it is back", seconds(60), || lacks_only(None)).await;
+        until("the host is back in DNS", seconds(60), || lacks_only(None)).await;
 
         provider.lock().unwrap().is_down = true;
         let leader = world.leader().unwrap();
         let drain = WorkloadAction::Drain { node: world.hosts[leader].id.unwrap(), is_drained: true };
         world.propose(Action::Capability(drain.into())).await.unwrap();
         let seen = ProblemAges::default();
-        until_slowly("status says so", seconds(30), || problem(&world, &seen, "DNS_COMMAND_FAILED").is_some()).await;
+        until_slowly("the status reports the failure", seconds(30), || {
+            problem(&world, &seen, "DNS_COMMAND_FAILED").is_some()
+        })
+        .await;
         world.crash(leader);
         provider.lock().unwrap().is_down = false;
         until("the next leader has succeeded", seconds(45), || lacks_only(Some(leader))).await;
@@ -147,7 +150,8 @@ fn without_dns_command_dead_host_problem_lists_its_record() {
         let message = problem(&world, &seen, "DNS_INCOMPLETE").unwrap().message;
         assert!(message.contains("health.dns_command is set on other nodes but not on"), "{message}");
         world.crash(0);
-        until_slowly("its loss is noticed", seconds(45), || problem(&world, &seen, "CONTROL_SILENT").is_some()).await;
+        until_slowly("the lost node is reported", seconds(45), || problem(&world, &seen, "CONTROL_SILENT").is_some())
+            .await;
         let hint = problem(&world, &seen, "CONTROL_SILENT").unwrap().hint;
         let record = format!("remove the records for shop.test that point to {}.", world.hosts[0].host.ip());
         assert!(hint.contains(&record), "{hint}");

@@ -26,7 +26,7 @@ async fn fleet(seed: u64, relays: usize) -> (Fleet, usize) {
         fleet.world.fabric.set(host, ams, far);
     }
     let far = || fleet.circuits(fleet.web).iter().any(|circuit| circuit.relay == Some(fleet.id(AMS)));
-    until("near relays carry", seconds(60), || !far()).await;
+    until("nearby relays carry the flows", seconds(60), || !far()).await;
     let remote = fleet.current_relay();
     (fleet, remote)
 }
@@ -71,7 +71,7 @@ async fn bulk(flow: &mut Flow, for_: Duration) -> Duration {
         got
     };
     let (sent, got) = tokio::join!(sending, receiving);
-    assert!(got > 1 << 20 && sent >= got, "{sent} bytes were sent and {got} came");
+    assert!(got > 1 << 20 && sent >= got, "sent {sent} bytes, received {got}");
     gap
 }
 
@@ -88,7 +88,7 @@ fn drain_without_flows_finishes_immediately() {
         let relay = fleet.relay(remote);
         assert_eq!((relay.describe_state().as_str(), relay.flows, relay.circuits), ("drained", Some(0), Some(0)));
         fleet.drain(remote, false).await;
-        until("it is ready again", seconds(2), || fleet.relay(remote).state == RelayState::Ready).await;
+        until("the relay is ready again", seconds(2), || fleet.relay(remote).state == RelayState::Ready).await;
     });
 }
 
@@ -127,10 +127,10 @@ fn drain_moves_idle_flows_and_admits_no_new_ones() {
             flows.push(fleet.open().await);
         }
         let carried = || fleet.relays.iter().filter_map(|relay| fleet.relay(*relay).flows).sum::<u64>();
-        until("the leader knows what is there", seconds(8), || carried() == 100).await;
+        until("the leader has counted the flows", seconds(8), || carried() == 100).await;
         assert!(fleet.relay(remote).flows > Some(0));
         fleet.drain(remote, true).await;
-        until("the node knows of it", seconds(1), || {
+        until("the node sees the drain state", seconds(1), || {
             fleet.node(fleet.web).relays().is_draining(fleet.id(remote)) && fleet.current_relay() != remote
         })
         .await;
@@ -146,8 +146,10 @@ fn drain_moves_idle_flows_and_admits_no_new_ones() {
         }
         // After the drain is cancelled, the relay accepts new flows, and carries traffic once it is by far the nearest.
         fleet.drain(remote, false).await;
-        until("the node knows of it", seconds(1), || !fleet.node(fleet.web).relays().is_draining(fleet.id(remote)))
-            .await;
+        until("the node sees the drain state", seconds(1), || {
+            !fleet.node(fleet.web).relays().is_draining(fleet.id(remote))
+        })
+        .await;
         assert_eq!(fleet.relay(remote).state, RelayState::Ready);
         for flow in &mut flows {
             within("every flow continues", seconds(1), flow.echo()).await;
@@ -168,18 +170,18 @@ fn bulk_flow_moves_without_stalling() {
             for _ in 0..2 {
                 tokio::time::sleep(ms(800)).await;
                 fleet.drain(remote, true).await;
-                until("it has moved", seconds(1), || fleet.current_relay() == AMS).await;
+                until("the flow has moved", seconds(1), || fleet.current_relay() == AMS).await;
                 tokio::time::sleep(ms(800)).await;
                 fleet.drain(remote, false).await;
                 fleet.drain(AMS, true).await;
-                until("it has moved back", seconds(1), || fleet.current_relay() == remote).await;
+                until("the flow has moved back", seconds(1), || fleet.current_relay() == remote).await;
                 fleet.drain(AMS, false).await;
             }
         };
         let (gap, slowest, ()) = tokio::join!(bulk(&mut one, seconds(5)), other.busy(seconds(5)), drains);
         assert!(gap < ms(200), "the bulk flow stalled for {gap:?}");
         assert!(slowest < ms(400), "an echo took {slowest:?}, for two round trips");
-        assert_eq!(replayed(), before, "no move was a guess");
+        assert_eq!(replayed(), before, "every move should be planned");
     });
 }
 
@@ -193,17 +195,17 @@ fn a_half_close_survives_a_drain() {
             let drain = async {
                 tokio::time::sleep(ms(2)).await;
                 fleet.drain(remote, true).await;
-                until("it has moved", seconds(1), || fleet.current_relay() == AMS).await;
+                until("the flow has moved", seconds(1), || fleet.current_relay() == AMS).await;
             };
             tokio::join!(half_close(flow, near_first), drain);
             fleet.drain(remote, false).await;
             fleet.drain(AMS, true).await;
-            until("it is back", seconds(5), || fleet.current_relay() == remote).await;
+            until("the flow has moved back", seconds(5), || fleet.current_relay() == remote).await;
             fleet.drain(AMS, false).await;
         }
         tokio::time::sleep(ms(200)).await;
         for index in [fleet.web, fleet.db] {
-            assert_eq!(fleet.status(index).flows.open, 0, "nothing is left over");
+            assert_eq!(fleet.status(index).flows.open, 0, "no flow should remain open");
         }
     });
 }
@@ -216,18 +218,18 @@ fn drain_continues_after_relay_restart() {
         let (mut fleet, remote) = fleet(18, 1).await;
         let mut flow = fleet.open().await;
         fleet.drain(remote, true).await;
-        until("it has moved", seconds(1), || fleet.current_relay() == AMS).await;
+        until("the flow has moved", seconds(1), || fleet.current_relay() == AMS).await;
         fleet.crash(remote);
         tokio::time::sleep(seconds(1)).await;
         fleet.start(remote).await;
-        until("it drains from its disk", seconds(3), || fleet.service(remote).is_draining()).await;
+        until("the relay resumes its stored drain", seconds(3), || fleet.service(remote).is_draining()).await;
         fleet.settled().await;
         assert_eq!(fleet.current_relay(), AMS);
         fleet.crash(remote);
         fleet.drain(remote, false).await;
         tokio::time::sleep(seconds(1)).await;
         fleet.start(remote).await;
-        until("it is in service", seconds(5), || {
+        until("the relay is back in service", seconds(5), || {
             !fleet.service(remote).is_draining() && fleet.service(remote).sessions.len() >= 2
         })
         .await;
@@ -238,7 +240,7 @@ fn drain_continues_after_relay_restart() {
         fleet.drain(remote, true).await;
         assert_eq!(fleet.phase(remote), Some(Phase::Pending));
         fleet.start(remote).await;
-        until("it drains", seconds(5), || fleet.service(remote).is_draining()).await;
+        until("the relay is draining", seconds(5), || fleet.service(remote).is_draining()).await;
         until("the drain is over", seconds(5), || fleet.phase(remote) == Some(Phase::Over)).await;
         within("the flow continues", seconds(1), flow.echo()).await;
     });
@@ -258,7 +260,7 @@ fn flows_that_cannot_move_stay_until_relay_is_disconnected() {
         until("the relay has notified its nodes", seconds(2), heard).await;
         for _ in 0..5 {
             flow.busy(seconds(1)).await;
-            assert_eq!(fleet.current_relay(), remote, "there is no other");
+            assert_eq!(fleet.current_relay(), remote, "no other relay is available");
         }
         let late = fleet.connect(NEAR_PORT).await;
         tokio::time::sleep(ms(500)).await;
@@ -266,7 +268,7 @@ fn flows_that_cannot_move_stay_until_relay_is_disconnected() {
         drop(late);
         fleet.world.propose(Action::RelayDisconnect { relay: fleet.id(remote) }).await.unwrap();
         let stranded = || fleet.circuit().is_none_or(|circuit| circuit.relay.is_none());
-        until("nothing carries any more", seconds(2), stranded).await;
+        until("no relay carries the flow", seconds(2), stranded).await;
         let began = Instant::now();
         let near = within("the flow is reset", seconds(70), ended(&mut *flow.near.read)).await;
         assert_eq!(near, End::Reset);
@@ -288,21 +290,21 @@ fn flows_that_cannot_move_are_disconnected_after_ten_minutes() {
         while began.elapsed() < seconds(595) {
             tokio::time::sleep(seconds(17)).await;
             within("the flow continues", seconds(1), flow.echo()).await;
-            assert_eq!(fleet.current_relay(), remote, "there is no other");
+            assert_eq!(fleet.current_relay(), remote, "no other relay is available");
         }
         let stranded = || fleet.circuit().is_none_or(|circuit| circuit.relay.is_none());
-        until("nothing carries any more", seconds(30), stranded).await;
+        until("no relay carries the flow", seconds(30), stranded).await;
         assert!((seconds(598)..seconds(604)).contains(&began.elapsed()), "{:?}", began.elapsed());
         let cut = || -> Vec<String> {
-            let state = fleet.node(AMS).control().consensus.as_ref().expect("it is a control node").state();
+            let state = fleet.node(AMS).control().consensus.as_ref().expect("the node is a control node").state();
             state.audit.iter().map(|line| line.what.clone()).filter(|what| what.contains("it cuts")).collect()
         };
-        until("the audit says what was cut", seconds(2), || !cut().is_empty()).await;
+        until("the disconnected flows are audited", seconds(2), || !cut().is_empty()).await;
         let audited = "relay fra was drained and its time has run out: it cuts 1 flow on";
         assert!(matches!(&cut()[..], [line] if line.starts_with(audited)), "{:?}", cut());
         let near = within("the flow is reset", seconds(70), ended(&mut *flow.near.read)).await;
         assert_eq!(near, End::Reset);
-        assert!(began.elapsed() >= seconds(655), "it waits like any flow without a path: {:?}", began.elapsed());
+        assert!(began.elapsed() >= seconds(655), "the flow should wait for a path: {:?}", began.elapsed());
     });
 }
 
@@ -319,13 +321,13 @@ fn leader_elected_after_drain_deadline_audits_disconnected_flows_as_unknown() {
         tokio::time::sleep(seconds(598)).await;
         fleet.crash(AMS);
         let stranded = || fleet.circuit().is_none_or(|circuit| circuit.relay.is_none());
-        crate::support::until_slowly("the relay cuts the flows", seconds(10), stranded).await;
+        crate::support::until_slowly("the relay disconnects the flows", seconds(10), stranded).await;
         fleet.start(AMS).await;
         let audited = |fleet: &Fleet| -> Vec<String> {
-            let state = fleet.node(AMS).control().consensus.as_ref().expect("it is a control node").state();
+            let state = fleet.node(AMS).control().consensus.as_ref().expect("the node is a control node").state();
             state.audit.iter().map(|line| line.what.clone()).filter(|what| what.contains("time has run out")).collect()
         };
-        until("the audit says so", seconds(20), || !audited(&fleet).is_empty()).await;
+        until("the timeout is audited", seconds(20), || !audited(&fleet).is_empty()).await;
         fleet.crash(AMS);
         fleet.start(AMS).await;
         tokio::time::sleep(seconds(20)).await;

@@ -23,7 +23,8 @@ async fn wake_ups(world: &World) -> u64 {
 /// Measures the latency of a connection, and asserts that `host` serves it.
 async fn served_by(world: &World, host: usize) -> Duration {
     let began = Instant::now();
-    let (mut tcp, answered) = within("a response", seconds(2), connect(world, PAR)).await.expect("it is served");
+    let (mut tcp, answered) =
+        within("a response", seconds(2), connect(world, PAR)).await.expect("the connection should be served");
     assert_eq!(answered, host);
     tcp.write.reset();
     began.elapsed()
@@ -41,7 +42,7 @@ fn an_idle_consumer_sets_no_timer_and_still_finds_a_replica_that_has_moved() {
         answer(&world, DB);
         sleep(seconds(10)).await;
 
-        let (mut open, _) = connect(&world, PAR).await.expect("it is served");
+        let (mut open, _) = connect(&world, PAR).await.expect("the connection should be served");
         let busy = wake_ups(&world).await;
         open.write.reset();
         drop(open);

@@ -40,7 +40,7 @@ fn writes_rejected_by_full_disk_are_applied_in_order_once_space_is_freed() {
         assert!(store.write(put(9, 9)).unwrap_err().is_full());
         store.retry();
         assert!(store.failure().is_some() && store.get(Table::Promise, &[1]).is_err());
-        assert_eq!(*heard.lock().unwrap(), [], "nothing is acknowledged that is not on the disk");
+        assert_eq!(*heard.lock().unwrap(), [], "only durable writes may be acknowledged");
 
         disk.fail(None);
         store.retry();
@@ -110,7 +110,7 @@ fn full_disk_is_reported_cluster_wide_until_node_recovers_automatically() {
 
             fleet.world.hosts[full].disk.fail(None);
             let is_named = |status: Status| codes(&status).contains(&("STORE_UNWRITABLE", &subject));
-            until("the problem ends", seconds(12), || !is_named(fleet.fleet_status())).await;
+            until("the problem is resolved", seconds(12), || !is_named(fleet.fleet_status())).await;
             let held = fleet.node(full).context().snapshot().unwrap().header.version;
             fleet.crash(0);
             fleet.crash(full);
@@ -131,7 +131,10 @@ fn control_node_keeps_running_on_full_disk_and_catches_up_once_space_is_freed() 
             let subject = format!("node {}", world.hosts[full].name);
             world.hosts[full].disk.fail(Some(Failure::FullToTheLastBlock));
             for port in 5_000..5_005 {
-                world.link(&format!("to-{port}"), &[1], port, 2, port).await.expect("the other two are a majority");
+                world
+                    .link(&format!("to-{port}"), &[1], port, 2, port)
+                    .await
+                    .expect("the other two nodes form a quorum");
                 sleep(seconds(20)).await;
             }
             for index in [world.leader().unwrap(), full] {
@@ -144,12 +147,12 @@ fn control_node_keeps_running_on_full_disk_and_catches_up_once_space_is_freed() 
 
             world.hosts[full].disk.fail(None);
             let member = |index: usize| world.hosts[index].node.as_ref().unwrap().control().consensus.clone().unwrap();
-            until("it has caught up", seconds(30), || member(full).state().links.len() == 5).await;
+            until("the node has caught up", seconds(30), || member(full).state().links.len() == 5).await;
             sleep(seconds(20)).await;
             assert_eq!(codes(&control_status(&world, world.leader().unwrap())), []);
             world.crash(1);
             sleep(seconds(10)).await;
-            world.link("later", &[0], 6_000, 2, 6_000).await.expect("it is part of the majority again");
+            world.link("later", &[0], 6_000, 2, 6_000).await.expect("the node should be part of the quorum again");
         });
     }
 }

@@ -30,7 +30,7 @@ async fn promote_unseen(fleet: &mut Fleet, cut_off: &[usize], see_joins: bool) -
             fleet.world.join(index).await.unwrap();
         }
         let has_seen = |index: &usize| fleet.node(*index).relays().relay(fleet.id(later[1])).is_some();
-        until_slowly("the joins are known", seconds(10), || cut_off.iter().all(has_seen)).await;
+        until_slowly("the joins are applied", seconds(10), || cut_off.iter().all(has_seen)).await;
     }
     for index in cut_off {
         for control in [AMS, later[0], later[1]] {
@@ -47,7 +47,7 @@ async fn promote_unseen(fleet: &mut Fleet, cut_off: &[usize], see_joins: bool) -
 }
 
 async fn demote(fleet: &Fleet, node: NodeId) {
-    let leader = fleet.world.leader().expect("a control node leads");
+    let leader = fleet.world.leader().expect("there is a leader");
     fleet.node(leader).control().group().unwrap().demote(node).await.unwrap();
 }
 
@@ -98,7 +98,10 @@ fn partitioned_relay_and_target_accept_grants_from_new_control_node() {
             sleep(seconds(12)).await;
             let relay = fleet.service(FRA);
             assert_eq!(relay.counters.refused.get("GRANT_UNTRUSTED"), None);
-            assert!(is_target_cut_off || relay.counters.registered > registered, "the target's new grant counts");
+            assert!(
+                is_target_cut_off || relay.counters.registered > registered,
+                "the target's new grant should be valid"
+            );
         });
     }
 }
@@ -174,6 +177,6 @@ fn relay_rejects_padded_and_forged_grants_without_waiting() {
             let grant = SignedGrant { signer, key_signature: vec![1; bytes], ..held.clone() };
             assert_eq!(refusal(&fleet, &grant).await, Some(code::GRANT_UNTRUSTED), "{signer}");
         }
-        assert!(began.elapsed() < seconds(5), "one of them waited for a policy");
+        assert!(began.elapsed() < seconds(5), "a rejection waited for a policy");
     });
 }

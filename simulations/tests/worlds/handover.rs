@@ -205,7 +205,7 @@ fn reload_preserves_half_close_and_paused_readers_data() {
             }
             shut(&mut *open.write).await;
             reload(&mut fleet, &[db]).await;
-            assert_eq!(within("all arrives", seconds(5), receive(&mut *closed.read, 5, 0, sent)).await, Ok(()));
+            assert_eq!(within("all data arrives", seconds(5), receive(&mut *closed.read, 5, 0, sent)).await, Ok(()));
             expect_end(&mut closed, End::File, seconds(1)).await;
             no_flows(&fleet).await;
         }
@@ -229,7 +229,7 @@ fn flow_delivers_remaining_data_after_other_end_has_finished() {
                 assert_eq!(reload(&mut fleet, &[host]).await, [Detached { kept: u64::from(host == web), reset: 0 }]);
                 sleep(seconds(1)).await;
             }
-            assert_eq!(within("all arrives", seconds(1), receive(&mut *near.read, 5, 0, 600_000)).await, Ok(()));
+            assert_eq!(within("all data arrives", seconds(1), receive(&mut *near.read, 5, 0, 600_000)).await, Ok(()));
             expect_end(&mut near, End::File, seconds(1)).await;
             no_flows(&fleet).await;
         }

@@ -107,7 +107,7 @@ impl Mesh {
     }
 
     async fn stop(&mut self, index: usize) {
-        let service = self.services.remove(&index).expect("it runs");
+        let service = self.services.remove(&index).expect("the service is running");
         service.abort();
         assert!(service.await.unwrap_err().is_cancelled());
     }
@@ -131,14 +131,14 @@ impl Mesh {
 
     fn records(&self) -> HealthRecords {
         let control = self.world.hosts[0].node.as_ref().expect("the control node runs").control();
-        control.consensus.as_ref().expect("it is a member").state().health.clone()
+        control.consensus.as_ref().expect("the node is a Raft member").state().health.clone()
     }
 
     /// A server's health as the leader reports it to operators.
     fn server_health(&self, index: usize) -> ServerHealth {
         let control = self.world.hosts[0].node.as_ref().expect("the control node runs");
-        let servers = control.components().health.servers().expect("it leads");
-        servers.into_iter().find(|server| server.name == NAMES[index]).expect("there is such a server")
+        let servers = control.components().health.servers().expect("the node is the leader");
+        servers.into_iter().find(|server| server.name == NAMES[index]).expect("the server exists")
     }
 
     fn verdict(&self, index: usize) -> Option<Verdict> {
@@ -160,7 +160,7 @@ impl Mesh {
     /// The servers that clients get from the node on a host.
     fn served_by(&self, index: usize) -> Vec<String> {
         let node = self.world.hosts[index].node.as_ref().expect("the node runs");
-        let served = node.components().health.route(&name("front")).expect("there is this route");
+        let served = node.components().health.route(&name("front")).expect("the route exists");
         let mut names: Vec<String> = served.into_iter().map(|server| server.name.to_string()).collect();
         names.sort();
         names
@@ -169,7 +169,7 @@ impl Mesh {
     /// The servers that are omitted from address records, according to the node on a host.
     fn unreached_at(&self, index: usize) -> Vec<String> {
         let node = self.world.hosts[index].node.as_ref().expect("the node runs");
-        let served = node.components().health.route(&name("front")).expect("there is this route");
+        let served = node.components().health.route(&name("front")).expect("the route exists");
         served.into_iter().filter(|server| server.unreached).map(|server| server.name.to_string()).collect()
     }
 
@@ -210,14 +210,17 @@ fn dead_site_is_removed_from_routes_in_one_change_and_returns() {
         mesh.hides(&dead, FOUND_WITHIN).await;
         let events = mesh.records().events;
         assert_eq!(events.len(), dead.len());
-        assert!(events.iter().all(|event| event.at == events[0].at), "clients get one change: {events:#?}");
+        assert!(events.iter().all(|event| event.at == events[0].at), "expected a single route change: {events:#?}");
         assert!(events[0].evidence.contains("independent probers"), "{}", events[0].evidence);
-        until("clients get the others", seconds(10), || mesh.served_by(1) == ["ams", "ber", "cph", "dub", "edi"]).await;
+        until("only the remaining servers are served", seconds(10), || {
+            mesh.served_by(1) == ["ams", "ber", "cph", "dub", "edi"]
+        })
+        .await;
         mesh.hides_only(&dead, LONG_ENOUGH).await;
-        assert!(mesh.server_health(5).no_data, "its node is silent");
+        assert!(mesh.server_health(5).no_data, "the server's node is not reporting");
         mesh.start(dead).await;
         mesh.hides(&[], BACK_WITHIN).await;
-        until("clients get all", seconds(10), || mesh.served_by(1).len() == NAMES.len()).await;
+        until("all servers are served", seconds(10), || mesh.served_by(1).len() == NAMES.len()).await;
     });
 }
 
@@ -251,7 +254,7 @@ fn servers_behind_one_uplink_count_as_one_vote() {
             mesh.cut(index, 1, true);
         }
         mesh.hides_only(&[], LONG_ENOUGH).await;
-        until("it is marked", LONG_ENOUGH, || mesh.marked().contains(&1)).await;
+        until("the server is marked", LONG_ENOUGH, || mesh.marked().contains(&1)).await;
         for index in behind {
             mesh.cut(index, 0, true);
         }
@@ -287,11 +290,11 @@ fn servers_that_cannot_reach_each_other_are_marked_but_not_hidden() {
         let mesh = Mesh::new(104, &["de", "de", "de", "us", "us"], |_| {}).await;
         mesh.cut(1, 3, true);
         mesh.hides_only(&[], LONG_ENOUGH).await;
-        until("both are marked", LONG_ENOUGH, || mesh.marked() == [1, 3]).await;
+        until("both servers are marked", LONG_ENOUGH, || mesh.marked() == [1, 3]).await;
         let shown = mesh.server_health(3);
         assert_eq!(shown.state, ServerState::Marked);
         assert!(shown.evidence.as_ref().is_some_and(|evidence| evidence.contains("ber (")), "{shown:?}");
-        assert_eq!(mesh.served_by(2).len(), 5, "it still gets connections");
+        assert_eq!(mesh.served_by(2).len(), 5, "a marked server should still get connections");
     });
 }
 
@@ -321,7 +324,7 @@ fn a_service_that_stops_is_unavailable_until_it_runs_again() {
         let mut mesh = Mesh::new(106, &["de"; 5], |_| {}).await;
         mesh.stop(2).await;
         let unavailable = Some(Verdict::Unavailable);
-        until("it is unavailable", BACK_WITHIN, || mesh.verdict(2) == unavailable).await;
+        until("the server is unavailable", BACK_WITHIN, || mesh.verdict(2) == unavailable).await;
         let events = mesh.records().events;
         let found = events.iter().any(|event| event.evidence.contains("its own node finds the service down"));
         assert!(found, "{events:#?}");
@@ -333,7 +336,7 @@ fn a_service_that_stops_is_unavailable_until_it_runs_again() {
         mesh.world.fabric.heal();
         mesh.serve(2);
         mesh.hides(&[], BACK_WITHIN).await;
-        let last = mesh.records().events.pop().expect("there are events");
+        let last = mesh.records().events.pop().expect("an event should be recorded");
         assert_eq!((last.server, last.verdict), (name(NAMES[2]), None));
 
         for index in 0..5 {
@@ -342,7 +345,7 @@ fn a_service_that_stops_is_unavailable_until_it_runs_again() {
         mesh.hides(&[0, 1, 2, 3, 4], BACK_WITHIN).await;
         tokio::time::sleep(seconds(20)).await;
         assert!(!mesh.served_by(3).is_empty(), "a route is never empty");
-        let problem = mesh.problem("ROUTE_DOWN").expect("the route is named");
+        let problem = mesh.problem("ROUTE_DOWN").expect("the route should be reported");
         assert_eq!((problem.severity, problem.subject.as_str()), (Severity::Failing, "route front"));
     });
 }
@@ -376,10 +379,10 @@ fn unreachable_servers_are_removed_from_address_records() {
         for (one, other) in [(0, 2), (0, 3), (1, 2), (1, 3)] {
             mesh.cut(one, other, true);
         }
-        until("clients get the others", BACK_WITHIN, || mesh.unreached_at(1) == ["cph", "dub"]).await;
+        until("only the remaining servers are served", BACK_WITHIN, || mesh.unreached_at(1) == ["cph", "dub"]).await;
         assert_eq!((mesh.hidden(), mesh.problem("ROUTE_DOWN")), (vec![], None));
         mesh.world.fabric.heal();
-        until("they are back", BACK_WITHIN, || mesh.unreached_at(1).is_empty()).await;
+        until("the servers are reachable again", BACK_WITHIN, || mesh.unreached_at(1).is_empty()).await;
     });
 }
 
@@ -398,7 +401,7 @@ fn a_route_without_a_working_server_is_failing_in_the_smallest_cluster() {
         tokio::time::sleep(seconds(40)).await;
         assert_eq!(mesh.problem("ROUTE_DOWN"), None);
         mesh.stop(0).await;
-        until("it is named", LONG_ENOUGH, || {
+        until("the problem is reported", LONG_ENOUGH, || {
             mesh.problem("ROUTE_DOWN").is_some_and(|problem| problem.subject == "route outside")
         })
         .await;
@@ -438,8 +441,8 @@ fn two_hosts_of_three_agree_that_the_third_is_dead() {
         mesh.world.crash(2);
         mesh.hides(&[2], FOUND_WITHIN).await;
         assert!(mesh.server_health(2).evidence.unwrap().starts_with("2 of 2 independent probers do not reach it"));
-        until("clients get the others", seconds(10), || mesh.served_by(1) == ["ams", "ber"]).await;
-        until("it gives no data", LONG_ENOUGH, || mesh.server_health(2).no_data).await;
+        until("only the remaining servers are served", seconds(10), || mesh.served_by(1) == ["ams", "ber"]).await;
+        until("the server has no data", LONG_ENOUGH, || mesh.server_health(2).no_data).await;
 
         // The only remaining prober can mark the server.
         mesh.world.crash(1);
@@ -451,11 +454,11 @@ fn two_hosts_of_three_agree_that_the_third_is_dead() {
         // Without a server on the control node, the session shows that the two reach each other.
         mesh.change(HealthAction::Remove { name: name("ams") }).await;
         mesh.world.crash(2);
-        until("it is hidden", FOUND_WITHIN, || mesh.verdict(2) == Some(Verdict::Unreachable)).await;
-        until("it gives no data", LONG_ENOUGH, || mesh.server_health(2).no_data).await;
+        until("the server is hidden", FOUND_WITHIN, || mesh.verdict(2) == Some(Verdict::Unreachable)).await;
+        until("the server has no data", LONG_ENOUGH, || mesh.server_health(2).no_data).await;
         mesh.world.start(2).await.unwrap();
-        until("it reports", FOUND_WITHIN, || !mesh.server_health(2).no_data).await;
-        assert!(mesh.verdict(2).is_some(), "a report ends no claim");
+        until("the node reports again", FOUND_WITHIN, || !mesh.server_health(2).no_data).await;
+        assert!(mesh.verdict(2).is_some(), "a report alone must not clear the verdict");
     });
 }
 
@@ -475,7 +478,7 @@ fn server_addresses_are_removed_and_restored_individually() {
             Some((server.verdict, server.bad_addresses))
         };
         mesh.stop(1).await;
-        until("one is bad", BACK_WITHIN, || served(&mesh) == Some((None, vec![addresses[0]]))).await;
+        until("one address is bad", BACK_WITHIN, || served(&mesh) == Some((None, vec![addresses[0]]))).await;
         let routes = mesh.world.hosts[1].node.as_ref().unwrap().components().health.all_routes();
         let resolved = Event::Resolved { host: format!("two:{PORT}"), found: Ok(addresses.to_vec()) };
         let mut responder = Responder::default();
@@ -485,10 +488,12 @@ fn server_addresses_are_removed_and_restored_individually() {
         }
         assert_eq!(effects.pop(), Some(Effect::Readdress { server: name("two"), addresses: vec![addresses[1]] }));
         mesh.stop(2).await;
-        until("all are", BACK_WITHIN, || served(&mesh) == Some((Some(Verdict::Unreachable), vec![]))).await;
+        until("all addresses are bad", BACK_WITHIN, || served(&mesh) == Some((Some(Verdict::Unreachable), vec![])))
+            .await;
         mesh.serve(1);
-        until("it is back", BACK_WITHIN, || served(&mesh).is_some_and(|(verdict, _)| verdict.is_none())).await;
-        assert_eq!(served(&mesh), Some((None, vec![addresses[1]])), "clients never get the address that is still dead");
+        until("the server has recovered", BACK_WITHIN, || served(&mesh).is_some_and(|(verdict, _)| verdict.is_none()))
+            .await;
+        assert_eq!(served(&mesh), Some((None, vec![addresses[1]])), "the dead address must not be served");
     });
 }
 
@@ -563,7 +568,7 @@ fn intermittent_fault_is_marked_lossy_and_only_long_outage_hides_server() {
                 mesh.hides_only(&[], seconds(up)).await;
             }
         }
-        until("it is marked", LONG_ENOUGH, || mesh.marked() == [2]).await;
+        until("the server is marked", LONG_ENOUGH, || mesh.marked() == [2]).await;
         mesh.world.crash(2);
         assert!(mesh.hides(&[2], FOUND_WITHIN).await >= seconds(15));
     });
@@ -582,7 +587,8 @@ fn checker_blocks_server_unless_contradicted_or_unreliable() {
         set_checker("ber", true).await;
         // The cut affects both directions, but the checker is not hidden.
         mesh.cut(1, 3, true);
-        until("clients get the others", BACK_WITHIN, || mesh.served_by(2) == ["ams", "ber", "cph"]).await;
+        until("only the remaining servers are served", BACK_WITHIN, || mesh.served_by(2) == ["ams", "ber", "cph"])
+            .await;
         assert!(mesh.problem("SERVER_BLOCKED").unwrap().hint.contains("Replace its address"));
         set_checker("ams", true).await;
         mesh.hides(&[], BACK_WITHIN).await;
@@ -591,7 +597,8 @@ fn checker_blocks_server_unless_contradicted_or_unreliable() {
         set_checker("ams", false).await;
         mesh.hides(&[3], FOUND_WITHIN).await;
         mesh.cut(1, 2, true);
-        until("it is in doubt", FOUND_WITHIN, || mesh.server_health(3).probers["ber"].doubt.is_some()).await;
+        until("the prober is marked unreliable", FOUND_WITHIN, || mesh.server_health(3).probers["ber"].doubt.is_some())
+            .await;
         mesh.hides(&[], BACK_WITHIN).await;
     });
 }

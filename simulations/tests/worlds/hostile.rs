@@ -48,9 +48,9 @@ pub(crate) async fn with_attacker(seed: u64, relays: usize) -> (Fleet, usize) {
     fleet.world.join(attacker).await.unwrap();
     fleet.world.link("own", &[attacker], OWN_PORT, fleet.db, 8_432).await.unwrap();
     let db = fleet.id(fleet.db);
-    until("the mole has a circuit of its own", seconds(30), || fleet.node(attacker).relays().circuit(db).is_some())
+    until("the attacker has its own circuit", seconds(30), || fleet.node(attacker).relays().circuit(db).is_some())
         .await;
-    until("the mole has sessions", seconds(30), || {
+    until("the attacker has sessions", seconds(30), || {
         fleet.relays.iter().all(|relay| fleet.session_is_up(attacker, *relay))
     })
     .await;
@@ -63,7 +63,7 @@ fn session(fleet: &Fleet, node: usize, relay: usize) -> Connection {
 }
 
 async fn ask(session: &Connection, request: NodeRequest) -> NodeResponse {
-    session.call::<NodeRequest, NodeResponse>(&request, CALL_TIMEOUT).await.expect("the relay answers")
+    session.call::<NodeRequest, NodeResponse>(&request, CALL_TIMEOUT).await.expect("the relay should respond")
 }
 
 /// The error code of a rejection, or an empty string for any other response.
@@ -79,7 +79,7 @@ fn address(fleet: &Fleet, index: usize) -> SocketAddr {
 }
 
 fn switch(fleet: &Fleet, relay: usize) -> SwitchCounters {
-    fleet.node(relay).relays().switch.as_ref().expect("it is a relay").counters()
+    fleet.node(relay).relays().switch.as_ref().expect("the node is a relay").counters()
 }
 
 pub(crate) fn host(fleet: &Fleet, index: usize) -> Host {
@@ -92,13 +92,13 @@ pub(crate) fn is_of(address: SocketAddr, host: Host) -> bool {
 
 /// The circuit of the link between `web` and `db`, as one of the two sees it.
 pub(crate) fn circuit(fleet: &Fleet, node: usize) -> Circuit {
-    fleet.circuit_at(node).expect("the circuit is there")
+    fleet.circuit_at(node).expect("the circuit exists")
 }
 
 fn forged(fleet: &Fleet, node: usize) -> u64 {
     let of = circuit(fleet, node);
     let key = CircuitKey { peer: of.peer, circuit: CircuitId(of.circuit) };
-    fleet.node(node).relays().socket.status(key).expect("the circuit is there").counters.forged
+    fleet.node(node).relays().socket.status(key).expect("the circuit exists").counters.forged
 }
 
 /// The header of a datagram, if it belongs to a channel.
@@ -122,7 +122,7 @@ async fn capture_datagram(fleet: &Fleet, flow: &mut Flow, from: usize, to: usize
     flow.echo().await;
     fleet.world.fabric.tamper(None);
     let heard = heard.lock().unwrap().take();
-    heard.expect("the flow's packets took that path")
+    heard.expect("a datagram should have been captured")
 }
 
 // A member node floods a relay with packets for unknown tokens, packets on its own channel at an excessive rate, and
@@ -172,9 +172,9 @@ fn flooding_node_does_not_affect_other_flows() {
         for call in calls {
             refused += usize::from(!matches!(call.await.unwrap(), Ok(NodeResponse::ChannelOpened { .. })));
         }
-        assert!(refused >= 500 - CHANNELS_PER_PAIR_MAX, "{refused} were refused");
+        assert!(refused >= 500 - CHANNELS_PER_PAIR_MAX, "{refused} requests were rejected");
         let channels = fleet.service(relay).channels.keys().filter(|key| key.high == fleet.id(attacker)).count();
-        assert!(channels <= CHANNELS_PER_PAIR_MAX, "{channels} channels of the mole");
+        assert!(channels <= CHANNELS_PER_PAIR_MAX, "the attacker has {channels} channels");
         assert_eq!(fleet.current_relay(), relay, "the flow had no reason to move");
     });
 }
@@ -190,11 +190,11 @@ fn node_cannot_use_routes_of_other_nodes() {
         let web = fleet.id(fleet.web);
         let db = fleet.id(fleet.db);
         let sql = LinkId(1);
-        let view = fleet.node(fleet.web).relays().link(sql).expect("web consumes it");
+        let view = fleet.node(fleet.web).relays().link(sql).expect("web consumes the link");
         let stolen = view.grants.last().cloned().expect("web has a grant");
         let generation = view.generation;
         let endpoint: SignedGrant = {
-            let links = fleet.node(fleet.db).relays().link(sql).expect("db serves it");
+            let links = fleet.node(fleet.db).relays().link(sql).expect("db serves the link");
             links.grants.last().cloned().expect("db has a grant")
         };
         let to_relay = session(&fleet, attacker, relay);
@@ -206,7 +206,7 @@ fn node_cannot_use_routes_of_other_nodes() {
             .relays()
             .link(own)
             .and_then(|link| link.grants.last().cloned())
-            .expect("its own grant");
+            .expect("the node has its own grant");
         let ahead = |count, grant: SignedGrant| {
             let link = if grant == own_grant { own } else { sql };
             NodeRequest::AdmitBatch { tunnels: (0..count).map(TunnelId).collect(), link, generation, grant }
@@ -237,7 +237,7 @@ fn node_cannot_use_routes_of_other_nodes() {
         assert_eq!(fleet.service(relay).registrations, registered);
 
         // Repeat the attack directly at the target, on the mole's own circuit, for which it has a grant.
-        let (_, own_circuit) = fleet.node(attacker).relays().circuit(db).expect("the mole's own circuit");
+        let (_, own_circuit) = fleet.node(attacker).relays().circuit(db).expect("the attacker has its own circuit");
         let refused = fleet.status(fleet.db).flows.refused;
         let garbage = SignedGrant { signature: vec![0; 64], ..own_grant.clone() };
         let frames = [
@@ -254,13 +254,13 @@ fn node_cannot_use_routes_of_other_nodes() {
             let bytes = codec::encode(&frame);
             out.write_all(&(bytes.len() as u32).to_be_bytes()).await.unwrap();
             out.write_all(&bytes).await.unwrap();
-            let end = within("it is reset", seconds(12), back.read_to_end(64)).await;
-            assert!(end.is_err(), "{:?} was taken: {end:?}", frame.link);
+            let end = within("the stream is reset", seconds(12), back.read_to_end(64)).await;
+            assert!(end.is_err(), "{:?} was accepted: {end:?}", frame.link);
         }
         // Instead of a frame, send an oversized length followed by nothing.
         let (mut out, mut back) = own_circuit.quinn().open_bi().await.unwrap();
         out.write_all(&u32::MAX.to_be_bytes()).await.unwrap();
-        assert!(within("it is reset", seconds(12), back.read_to_end(64)).await.is_err());
+        assert!(within("the stream is reset", seconds(12), back.read_to_end(64)).await.is_err());
         assert_eq!(fleet.status(fleet.db).flows.refused, refused + count + 1);
         assert_eq!(fleet.status(fleet.db).flows.open, 1, "web's");
         flow.echo().await;
@@ -318,7 +318,7 @@ fn spoofed_move_is_ignored() {
         let (mut fleet, _) = with_attacker(93, 2).await;
         let mut flow = fleet.open().await;
         let carrying = fleet.current_relay();
-        let evil = fleet.relays.iter().copied().find(|relay| *relay != carrying).expect("there are three");
+        let evil = fleet.relays.iter().copied().find(|relay| *relay != carrying).expect("there are three relays");
         // Packets that the malicious relay forwards to `db` claim that the newest path is through that relay.
         let of = host(&fleet, evil);
         let to = host(&fleet, fleet.db);
@@ -337,8 +337,8 @@ fn spoofed_move_is_ignored() {
         })));
         let before = forged(&fleet, fleet.db);
         let slowest = flow.busy(seconds(10)).await;
-        assert!(claimed.load(Ordering::Relaxed) > 5, "its probes passed there");
-        assert!(forged(&fleet, fleet.db) > before, "the claims were seen");
+        assert!(claimed.load(Ordering::Relaxed) > 5, "too few probes were intercepted");
+        assert!(forged(&fleet, fleet.db) > before, "the forged packets should be counted");
         assert!(slowest < ms(60), "{slowest:?}");
         assert_eq!((fleet.current_relay(), circuit(&fleet, fleet.db).relay), (carrying, Some(fleet.id(carrying))));
     });
@@ -372,8 +372,8 @@ fn replayed_packet_does_not_redirect_channels_to_attacker() {
         })));
         let slowest = flow.busy(seconds(10)).await;
         assert!(slowest < seconds(2), "{slowest:?}");
-        assert!(drawn.load(Ordering::Relaxed) > 0, "the session was drawn there, and a challenge");
-        assert_eq!(hit.load(Ordering::Relaxed), 0, "packets of channels went to somebody who never was the node");
+        assert!(drawn.load(Ordering::Relaxed) > 0, "the attacker should have received a challenge");
+        assert_eq!(hit.load(Ordering::Relaxed), 0, "channel packets were sent to the attacker");
     });
 }
 
@@ -406,7 +406,11 @@ fn new_address_is_accepted_once_node_responds_to_challenge() {
         let slowest = flow.busy(seconds(5)).await;
         assert!(slowest < ms(200), "{slowest:?}");
         for (relay, generation) in fleet.relays.iter().zip(generations) {
-            assert_eq!(fleet.session(fleet.web, *relay).generation, generation, "the session is the same");
+            assert_eq!(
+                fleet.session(fleet.web, *relay).generation,
+                generation,
+                "the session should not have reconnected"
+            );
         }
     });
 }

@@ -33,7 +33,7 @@ use crate::{
 
 /// How often the actor at a path has failed.
 fn failures(fleet: &Fleet, node: usize, path: &str) -> u64 {
-    fleet.node(node).registry().view(path).expect("the actor is there").restarts
+    fleet.node(node).registry().view(path).expect("the actor exists").restarts
 }
 
 // A relay endlessly offers a node circuits from its peer and immediately closes them. The pair keeps working, including
@@ -43,7 +43,7 @@ fn flood_of_circuit_offers_from_relay_does_not_crash_peer_actor() {
     run(|| async {
         let mut fleet = Fleet::new(110, PathCondition::default(), 1).await;
         let mut flow = fleet.open().await;
-        let evil = *fleet.relays.iter().find(|relay| **relay != fleet.current_relay()).expect("there are two");
+        let evil = *fleet.relays.iter().find(|relay| **relay != fleet.current_relay()).expect("there are two relays");
         let (accepts, dials) = if fleet.id(fleet.web) < fleet.id(fleet.db) {
             (fleet.db, fleet.id(fleet.web))
         } else {
@@ -70,7 +70,7 @@ fn flood_of_circuit_offers_from_relay_does_not_crash_peer_actor() {
                 }
             });
         }
-        within("all are offered before a timer ends", seconds(50), offering.join_all()).await;
+        within("all offers are sent before any timeout", seconds(50), offering.join_all()).await;
         assert_eq!(failures(&fleet, accepts, &format!("node/peers/peer-{}", dials.0)), 0);
         flow.echo().await;
     });
@@ -85,9 +85,9 @@ fn relay_can_notify_any_number_of_nodes() {
         let mut flow = fleet.open().await;
         let relay = fleet.current_relay();
         let node = fleet.node(relay);
-        let service = node.registry().find::<Relay, NodeResponse>("node/relay").expect("it is a relay");
-        let accepted = node.context().snapshot().expect("it has a policy");
-        let policy = Event::policy(&accepted).expect("the policy is for it");
+        let service = node.registry().find::<Relay, NodeResponse>("node/relay").expect("the node is a relay");
+        let accepted = node.context().snapshot().expect("the relay has a snapshot");
+        let policy = Event::policy(&accepted).expect("the snapshot has a policy for the relay");
         let sessions = fleet.service(relay).sessions.len();
         // Send all policies in a burst, before any node has responded.
         for more in 1..=2 * (ACTOR_TASKS_MAX / sessions) as u64 + 1 {
@@ -109,7 +109,10 @@ fn relay_can_notify_any_number_of_nodes() {
 }
 
 async fn ask(control: &Connection, request: ControlRequest) -> ControlResponse {
-    control.call::<ControlRequest, ControlResponse>(&request, CALL_TIMEOUT).await.expect("the control node answers")
+    control
+        .call::<ControlRequest, ControlResponse>(&request, CALL_TIMEOUT)
+        .await
+        .expect("the control node should respond")
 }
 
 // A node sends megabytes of reports, and endlessly requests snapshots, proposes changes and opens connections.
@@ -119,7 +122,7 @@ fn control_node_limits_resource_use_per_node() {
         let (fleet, attacker) = with_attacker(112, 1).await;
         let me = fleet.id(attacker);
         let control = fleet.id(AMS);
-        let connection = fleet.node(attacker).control().connections().remove(&control).expect("it is connected");
+        let connection = fleet.node(attacker).control().connections().remove(&control).expect("the node is connected");
 
         let reason = Err("x".repeat(REPORT_BYTES_MAX));
         let report = FleetReport { relays: BTreeMap::from([(NodeId(99), reason)]), ..FleetReport::default() };
@@ -135,7 +138,7 @@ fn control_node_limits_resource_use_per_node() {
         }
         assert!(began.elapsed() >= 3 * SNAPSHOT_AGAIN_AFTER, "{:?}", began.elapsed());
 
-        let consensus = fleet.node(AMS).control().consensus.clone().expect("it is a control node");
+        let consensus = fleet.node(AMS).control().consensus.clone().expect("the node is a control node");
         let audit = consensus.state().audit.clone();
         let mut changed = 0;
         for number in 0..3 * PROPOSALS_PER_NODE_MAX {
@@ -148,7 +151,7 @@ fn control_node_limits_resource_use_per_node() {
         }
         // The node itself also makes proposals, each time restoring what its own configuration specifies.
         assert!((1..=PROPOSALS_PER_NODE_MAX).contains(&changed), "{changed} were accepted");
-        assert_eq!(consensus.state().audit[..audit.len()], audit, "others' lines stay");
+        assert_eq!(consensus.state().audit[..audit.len()], audit, "other nodes' audit entries must be kept");
 
         let address = (fleet.world.hosts[AMS].host.ip(), PORT).into();
         let mut open = Vec::new();
@@ -161,6 +164,6 @@ fn control_node_limits_resource_use_per_node() {
         }
         // One of them is the node's regular connection, which it redials.
         let left = open.iter().filter(|connection| connection.close_reason().is_none()).count();
-        assert!((1..=CONTROL_CONNECTIONS_PER_NODE_MAX).contains(&left), "{left} are open");
+        assert!((1..=CONTROL_CONNECTIONS_PER_NODE_MAX).contains(&left), "{left} are still open");
     });
 }

@@ -92,9 +92,9 @@ async fn attacked_flow(fleet: &mut Fleet, attack: Attack) -> AttackOutcome {
                 send(&mut *flow.far.write, 9, round * 300_000, 300_000),
                 receive(&mut *flow.near.read, 9, round * 300_000, 300_000)
             );
-            assert_eq!((sent.map_err(|error| error.kind()), got), (Ok(()), Ok(())), "not one byte is another");
+            assert_eq!((sent.map_err(|error| error.kind()), got), (Ok(()), Ok(())), "the data must arrive intact");
         };
-        within(&format!("all of it arrives although the relay {attack:?}"), seconds(60), work).await;
+        within(&format!("all data arrives despite {attack:?}"), seconds(60), work).await;
     }
     tokio::time::sleep(seconds(4)).await;
     within("the flow continues", seconds(5), flow.echo()).await;
@@ -148,7 +148,7 @@ fn relay_that_alters_replays_or_delays_packets_cannot_corrupt_flows() {
             let AttackOutcome { relay, attacked, .. } = attacked_flow(&mut fleet, attack).await;
             assert!(attacked > 3, "{attack:?}: {attacked}");
             if matches!(attack, Attack::Alters | Attack::Swallows) {
-                assert_ne!(fleet.current_relay(), relay, "{attack:?}: the circuit leaves it");
+                assert_ne!(fleet.current_relay(), relay, "{attack:?}: the circuit should leave the relay");
             }
         }
     });
@@ -161,7 +161,7 @@ fn relay_cannot_forge_probe_responses() {
         let mut fleet = Fleet::new(99, PathCondition::default(), 1).await;
         let mut flow = fleet.open().await;
         let carrying = fleet.current_relay();
-        let other = fleet.relays.iter().copied().find(|relay| *relay != carrying).expect("there are two");
+        let other = fleet.relays.iter().copied().find(|relay| *relay != carrying).expect("there are two relays");
         let evil = host(&fleet, other);
         let node = host(&fleet, fleet.web);
         let invented = Arc::new(AtomicU64::new(0));
@@ -187,12 +187,12 @@ fn relay_cannot_forge_probe_responses() {
         let candidate = |fleet: &Fleet| {
             circuit(fleet, fleet.web).channels.iter().any(|channel| channel.relay == id && channel.candidate)
         };
-        until("the relay is no candidate", seconds(15), || !candidate(&fleet)).await;
+        until("the relay is no longer a candidate", seconds(15), || !candidate(&fleet)).await;
         for _ in 0..20 {
             tokio::time::sleep(ms(500)).await;
             assert!(!candidate(&fleet));
         }
-        assert!(invented.load(Ordering::Relaxed) > 10, "it did answer");
+        assert!(invented.load(Ordering::Relaxed) > 10, "the relay should have forged responses");
         flow.echo().await;
         assert_eq!(fleet.current_relay(), carrying);
     });
@@ -206,19 +206,20 @@ fn target_rejects_forged_admissions_from_relay() {
         let evil = fleet.relays[1];
         let sql = LinkId(1);
         let db = fleet.id(fleet.db);
-        let (_, own_circuit) = fleet.node(attacker).relays().circuit(db).expect("the mole's own circuit");
-        let generation = fleet.node(fleet.web).relays().link(sql).expect("web consumes it").generation;
+        let (_, own_circuit) = fleet.node(attacker).relays().circuit(db).expect("the attacker has its own circuit");
+        let generation = fleet.node(fleet.web).relays().link(sql).expect("web consumes the link").generation;
         let grant = fleet.node(attacker).relays().link(LinkId(2)).and_then(|link| link.grants.last().cloned());
         let open = fleet.status(fleet.db).flows.open;
         let refused = fleet.status(fleet.db).flows.refused;
         for (number, consumer) in [fleet.id(fleet.web), fleet.id(attacker)].into_iter().enumerate() {
             let tunnel = TunnelId(number as u64 + 500);
             send_admission(&fleet, evil, fleet.db, tunnel, sql, generation, consumer).await;
-            let frame = OpenFrame { tunnel, link: sql, generation, grant: grant.clone().expect("its own grant") };
+            let frame =
+                OpenFrame { tunnel, link: sql, generation, grant: grant.clone().expect("the node has its own grant") };
             let (mut out, mut back) = own_circuit.quinn().open_bi().await.unwrap();
             let bytes = codec::encode(&frame);
             out.write_all(&[&(bytes.len() as u32).to_be_bytes()[..], &bytes].concat()).await.unwrap();
-            assert!(within("it is reset", seconds(12), back.read_to_end(64)).await.is_err());
+            assert!(within("the stream is reset", seconds(12), back.read_to_end(64)).await.is_err());
         }
         assert_eq!(fleet.status(fleet.db).flows.open, open);
         assert_eq!(fleet.status(fleet.db).flows.refused, refused + 2);

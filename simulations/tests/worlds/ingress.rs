@@ -66,13 +66,13 @@ fn panicked_listener_is_restarted_and_stops_with_its_actor() {
         routing.start_ingress(Listeners::new(&[port], None), host.clone()).unwrap();
         sleep(ms(1_900)).await;
         assert_eq!(state(), (1, 0, 0));
-        until("it accepts again", seconds(1), || state() == (3, 1, 0)).await;
+        until("the listener accepts again", seconds(1), || state() == (3, 1, 0)).await;
         let restarts = actor().unwrap().history;
         assert!(restarts.len() == 1 && restarts[0].error.contains("a defect in the listener"), "{restarts:?}");
         sleep(seconds(65)).await;
-        assert_eq!(state(), (3, 1, 2), "it follows the certificates again");
+        assert_eq!(state(), (3, 1, 2), "certificate updates should resume");
         routing.stop_ingress();
-        until("nothing of it is left", ms(100), || actor().is_none() && Arc::strong_count(&host) == 1).await;
+        until("the ingress has shut down", ms(100), || actor().is_none() && Arc::strong_count(&host) == 1).await;
         assert_eq!(state(), (3, 0, 2));
     });
 }

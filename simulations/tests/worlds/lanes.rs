@@ -23,7 +23,7 @@ fn lanes(fleet: &Fleet, index: usize) -> Lanes {
 
 /// The host of the relay that carries the consumer's lane, once it has one.
 async fn lane_relay(fleet: &Fleet) -> usize {
-    until("it has a lane", seconds(5), || lanes(fleet, fleet.web).open == 1).await;
+    until("the flow has a lane", seconds(5), || lanes(fleet, fleet.web).open == 1).await;
     let name = lanes(fleet, fleet.web).paths.remove(0).relay;
     fleet.world.hosts.iter().position(|host| host.name.as_str() == name).unwrap()
 }
@@ -41,7 +41,9 @@ async fn transfer(flow: &mut Flow, bytes: usize) -> Duration {
         let mut longest = Duration::ZERO;
         while offset < bytes {
             let began = Instant::now();
-            offset += within("it continues", seconds(5), receive_some(&mut *flow.far.read, 9, offset)).await.unwrap();
+            offset += within("the transfer continues", seconds(5), receive_some(&mut *flow.far.read, 9, offset))
+                .await
+                .unwrap();
             longest = longest.max(began.elapsed());
         }
         longest
@@ -57,7 +59,7 @@ fn large_flow_switches_to_lane_and_back_when_idle() {
         let db = fleet.db;
         let mut flow = fleet.open().await;
         transfer(&mut flow, MIB / 2).await;
-        assert!(!lanes(&fleet, web).are_used(), "a short flow needs none");
+        assert!(!lanes(&fleet, web).are_used(), "a short flow needs no lane");
         assert!(transfer(&mut flow, 4 * MIB).await <= ms(20));
         assert!(lanes(&fleet, db).received_bytes > 3 * MIB as u64);
         assert!(flow.busy(seconds(3)).await <= ms(20));
@@ -74,7 +76,7 @@ fn large_flow_switches_to_lane_and_back_when_idle() {
         };
         assert_eq!(tokio::join!(sending, receive(&mut *near.read, 9, 0, 12 * MIB)).1, Ok(()));
         assert_eq!(within("end of file", ms(10), ended(&mut *near.read)).await, End::File);
-        until("nothing is left", seconds(1), || lanes(&fleet, db).ended.contains_key("finished")).await;
+        until("the lane is closed", seconds(1), || lanes(&fleet, db).ended.contains_key("finished")).await;
     });
 }
 
@@ -92,7 +94,7 @@ fn lane_data_is_fully_delivered_after_sender_closes() {
         drop(near);
         send(&mut *far.write, 4, 0, 100).await.unwrap();
         sleep(seconds(70)).await;
-        assert_eq!(fleet.node(fleet.web).relays().flows.views().len(), 0, "the sender's node keeps nothing");
+        assert_eq!(fleet.node(fleet.web).relays().flows.views().len(), 0, "the sending node should keep no state");
         assert_eq!(receive(&mut *far.read, 9, 0, sent).await, Ok(()));
         assert_eq!(within("end of file", ms(10), ended(&mut *far.read)).await, End::File);
         until("the flow has ended", seconds(1), || fleet.node(fleet.db).relays().flows.views().is_empty()).await;
@@ -150,7 +152,7 @@ fn paused_application_on_lane_does_not_block_drain() {
         fleet.world.propose(Action::RelayDrain { relay: fleet.id(relay), draining: true }).await.unwrap();
         until("the drain is over", seconds(10), || fleet.phase(relay) == Some(Phase::Over)).await;
         fleet.crash(relay);
-        assert_eq!(within("all arrives", seconds(5), receive(&mut *flow.far.read, 5, 0, waiting)).await, Ok(()));
+        assert_eq!(within("all data arrives", seconds(5), receive(&mut *flow.far.read, 5, 0, waiting)).await, Ok(()));
     });
 }
 
@@ -218,7 +220,7 @@ fn flow_is_counted_at_its_lanes_relay() {
             }
             lane_relay(&fleet).await;
             let flows: Vec<_> = fleet.fleet_status().relays.list.iter().map(|relay| relay.flows).collect();
-            assert_eq!(flows, vec![Some(1); relays + 1], "once at each relay, whether or not its circuit is there too");
+            assert_eq!(flows, vec![Some(1); relays + 1], "the flow should be counted once at each relay");
         });
     }
 }
@@ -275,7 +277,7 @@ fn flow_survives_relay_failure_while_switching_to_lane() {
             transfer(&mut flow, MIB - PIECE).await;
             let fault = async {
                 sleep(ms(after_ms)).await;
-                assert!(after_ms == 0 || lanes(&fleet, fleet.web).memory_bytes > 0, "it is being opened");
+                assert!(after_ms == 0 || lanes(&fleet, fleet.web).memory_bytes > 0, "the lane should be opening");
                 fleet.crash(other);
             };
             let (gap, ()) = tokio::join!(transfer(&mut flow, MIB), fault);
@@ -318,7 +320,7 @@ fn relay_is_not_blamed_when_application_pauses_or_resets() {
         transfer(&mut flow, 2 * MIB).await;
         lane_relay(&fleet).await;
         flow.far.write.reset();
-        assert_eq!(within("it is reset", ms(100), ended(&mut *flow.near.read)).await, End::Reset);
+        assert_eq!(within("the connection is reset", ms(100), ended(&mut *flow.near.read)).await, End::Reset);
         assert_eq!(lanes(&fleet, web).avoided, []);
         assert_eq!([web, db].map(|end| lanes(&fleet, end).memory_bytes), [0, 0]);
     });
@@ -336,7 +338,7 @@ fn removing_link_closes_its_lane() {
         assert!(at_relay(&fleet).lanes == 1 && at_relay(&fleet).bytes > MIB as u64 / 2);
         let link = fleet.node(fleet.web).relays().flows.views()[0].link;
         fleet.world.propose(Action::LinkRemove { link }).await.unwrap();
-        assert_eq!(within("it is reset", seconds(1), ended(&mut *flow.far.read)).await, End::Reset);
+        assert_eq!(within("the connection is reset", seconds(1), ended(&mut *flow.far.read)).await, End::Reset);
         until("the relay has no lane", ms(100), || at_relay(&fleet).lanes == 0).await;
     });
 }

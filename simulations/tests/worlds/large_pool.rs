@@ -90,7 +90,7 @@ async fn settles(fleet: &Fleet, what: &str, limit: Duration, is_right: impl Fn(&
         }
         sleep(ms(100)).await;
     }
-    panic!("not within {limit:?}: {what}: {:?} of {:?}\n{:?}", channels(fleet), fleet.relays, fleet.pair());
+    panic!("timed out after {limit:?}: {what}: {:?} of {:?}\n{:?}", channels(fleet), fleet.relays, fleet.pair());
 }
 
 /// The total size of the matching datagrams sent during `time`, including IPv4 and UDP headers.
@@ -133,7 +133,10 @@ fn idle_traffic_with_many_relays_is_as_low_as_with_three() {
 
         fleet.crash(fleet.db);
         let is_named = || fleet.status(fleet.web).problems.iter().any(|problem| problem.code == "LINK_DOWN");
-        println!("a dead link is named after {:?}", until_slowly("the link is named", seconds(30), is_named).await);
+        println!(
+            "a dead link is named after {:?}",
+            until_slowly("the dead link is reported", seconds(30), is_named).await
+        );
     });
 }
 
@@ -152,18 +155,18 @@ fn dead_relay_is_replaced_immediately_and_not_dialled_after_removal() {
         fleet.crash(relay);
         let slowest = flow.busy(ms(4_900)).await;
         assert!(slowest < ms(150), "{slowest:?}");
-        assert!(!fleet.session_is_up(fleet.web, relay), "the node that has lost a message knows it");
+        assert!(!fleet.session_is_up(fleet.web, relay), "the node should have detected the dead relay");
         let is_replaced = |relays: &BTreeSet<usize>| are_few(relays) && !relays.contains(&relay);
-        settles(&fleet, "another relay has its channels", seconds(5), is_replaced).await;
+        settles(&fleet, "another relay takes over the channels", seconds(5), is_replaced).await;
         let state =
             || fleet.fleet_status().relays.list.into_iter().find(|known| known.id == id).map(|known| known.state);
-        until_slowly("the fleet knows", seconds(15), || state() == Some(RelayState::Unreachable)).await;
+        until_slowly("the fleet status is updated", seconds(15), || state() == Some(RelayState::Unreachable)).await;
 
         fleet.world.propose(Action::NodeRemove { node: id }).await.unwrap();
         sleep(seconds(10)).await;
         let address = fleet.world.hosts[relay].host.ip();
         assert_eq!(bytes_sent(&fleet, SESSION_RETRY_MAX * 2, move |datagram| datagram.to.ip() == address).await, 0);
-        within("the flow lives", ms(50), flow.echo()).await;
+        within("the flow survives", ms(50), flow.echo()).await;
     });
 }
 
@@ -204,7 +207,7 @@ fn channels_prefer_near_relays_leave_draining_ones_and_allow_manual_moves() {
                 fleet.world.fabric.set(relay, node, PathCondition { delay: ms(30), ..PathCondition::default() });
             }
         }
-        settles(&fleet, "the near relays are found at rest", seconds(90), |relays| *relays == near).await;
+        settles(&fleet, "nearby relays are found while idle", seconds(90), |relays| *relays == near).await;
 
         let mut flow = fleet.open().await;
         for relay in &near {
@@ -253,7 +256,7 @@ fn all_relays_learn_a_new_address_without_waiting_for_their_pings() {
                 .get(session)
                 .is_some_and(|connection| connection.remote_address() == outside)
         };
-        until("every relay knows it", seconds(2), || fleet.relays.iter().all(knows)).await;
+        until("every relay has the new address", seconds(2), || fleet.relays.iter().all(knows)).await;
     });
 }
 
@@ -265,17 +268,17 @@ fn relays_detect_return_to_udp_before_next_ping() {
         let web = fleet.web;
         let relays = fleet.relays.len();
         block_udp(&fleet.world, web, true);
-        until_slowly("everything travels over TCP", seconds(40), || over_tcp(&fleet, web) == relays).await;
+        until_slowly("all traffic uses TCP", seconds(40), || over_tcp(&fleet, web) == relays).await;
         sleep(seconds(5)).await;
         block_udp(&fleet.world, web, false);
-        until_slowly("everything travels over UDP", seconds(60), || over_tcp(&fleet, web) == 0).await;
+        until_slowly("all traffic uses UDP", seconds(60), || over_tcp(&fleet, web) == 0).await;
         let address = fleet.world.hosts[web].host.ip();
         let knows = |relay: &usize| {
             let session = fleet.service(*relay).sessions[&fleet.id(web)];
             let connection = fleet.node(*relay).context().connections.get(session);
             connection.is_some_and(|connection| connection.remote_address().ip() == address)
         };
-        until("every relay knows it", seconds(2), || fleet.relays.iter().all(knows)).await;
+        until("every relay has the new address", seconds(2), || fleet.relays.iter().all(knows)).await;
     });
 }
 

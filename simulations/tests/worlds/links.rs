@@ -39,7 +39,7 @@ async fn add_consumer(fleet: &mut Fleet) -> usize {
 async fn connect(fleet: &Fleet, index: usize) -> TcpStream {
     let is_open =
         || fleet.status(index).links.iter().any(|link| link.id == LINK && link.listener.as_deref() == Some("open"));
-    until("it listens", seconds(10), is_open).await;
+    until("the link is listening", seconds(10), is_open).await;
     fleet.world.hosts[index].applications.tcp_connect(near(fleet, index)).await.unwrap()
 }
 
@@ -72,11 +72,12 @@ fn adding_and_removing_consumer_keeps_other_connections_open() {
         set(&fleet, LinkChange { remove: [fleet.id(app)].into(), ..LinkChange::default() }).await;
         assert!(is_reset(&mut goes.far).await && is_reset(&mut goes.near).await);
         assert!(is_reset(&mut connect(&fleet, app).await).await);
-        assert!(tokio::time::timeout(seconds(15), fleet.accept()).await.is_err(), "it reached the target");
+        assert!(tokio::time::timeout(seconds(15), fleet.accept()).await.is_err(), "the connection reached the target");
         assert!(stays.busy(seconds(3)).await < ms(50));
 
         fleet.cut_both(app, AMS, false);
-        until("it stops listening", seconds(30), || fleet.status(app).links.iter().all(|link| link.id != LINK)).await;
+        until("the link stops listening", seconds(30), || fleet.status(app).links.iter().all(|link| link.id != LINK))
+            .await;
     });
 }
 
@@ -125,7 +126,7 @@ fn unreachable_target_is_reported_until_failures_are_outdated() {
             assert!(message.contains("last 20 connections") && message.contains("no host is named bd"), "{message}");
         }
         fleet.world.propose(retarget("db")).await.unwrap();
-        assert_eq!(target_problem(&fleet.fleet_status()), None, "it was another target");
+        assert_eq!(target_problem(&fleet.fleet_status()), None, "failures of the old target should be ignored");
 
         fleet.target_stops();
         assert!(fail(&fleet).await.iter().all(|message| message.contains("nothing listens")));
@@ -149,7 +150,7 @@ fn target_registers_more_links_than_concurrent_request_limit() {
         }
         fleet.start(db).await;
         let path = format!("node/sessions/relay-{}", fleet.id(AMS).0);
-        until("all are registered", seconds(10), || {
+        until("all links are registered", seconds(10), || {
             let published = fleet.node(db).registry().find::<Session, ()>(&path).and_then(|handle| handle.published());
             let Some((session, _)) = published else { return false };
             assert_eq!(session.endpoints.values().find_map(|endpoint| endpoint.refusal.as_ref()), None);

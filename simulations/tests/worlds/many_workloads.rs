@@ -41,12 +41,12 @@ fn av50_all_leases_survive_high_latency_and_fail_over_on_node_crash() {
             let spec = Box::new(spec(&world, &[WEB, DB], "one"));
             change(&world, WorkloadAction::Put { name: name.clone(), spec, changed: None }).await;
         }
-        until("all run", seconds(15), || all_run_on(&world, &names, WEB)).await;
+        until("all replicas are running", seconds(15), || all_run_on(&world, &names, WEB)).await;
         tokio::time::sleep(seconds(15)).await;
-        assert_eq!(world.replicas.started(), LEASED_MAX, "no replica has lost its lease");
+        assert_eq!(world.replicas.started(), LEASED_MAX, "no replica should lose its lease");
 
         world.crash(WEB);
-        until("all have moved", seconds(15), || all_run_on(&world, &names, DB)).await;
+        until("all workloads have moved", seconds(15), || all_run_on(&world, &names, DB)).await;
         tokio::time::sleep(seconds(10)).await;
         assert_eq!((world.replicas.started(), world.replicas.doubles()), (2 * LEASED_MAX, Vec::new()));
     });
@@ -64,7 +64,8 @@ async fn fail_over(count: usize, kills_leader: bool) -> Duration {
         let spec = Box::new(spec(&world, &on, "one"));
         change(&world, WorkloadAction::Put { name: name.clone(), spec, changed: None }).await;
     }
-    until("all run", seconds(15), || names.iter().all(|name| world.replicas.running(name).is_some())).await;
+    until("all replicas are running", seconds(15), || names.iter().all(|name| world.replicas.running(name).is_some()))
+        .await;
     // Each workload starts on its preferred node, and only then may the others take it over.
     tokio::time::sleep(seconds(15)).await;
     let lost: Vec<Name> = names.iter().step_by(3).cloned().collect();
@@ -73,11 +74,11 @@ async fn fail_over(count: usize, kills_leader: bool) -> Duration {
 
     world.crash(victim);
     let has_moved = |name: &Name| world.replicas.places(name).iter().any(|place| *place != host(victim));
-    let took = until("all have moved", seconds(30), || lost.iter().all(has_moved)).await;
+    let took = until("all workloads have moved", seconds(30), || lost.iter().all(has_moved)).await;
     // A replica whose renewals were starved by the takeovers would stop within this time.
     tokio::time::sleep(seconds(10)).await;
     assert!(names.iter().all(|name| world.replicas.places(name).len() == 1));
-    assert_eq!(world.replicas.started(), count + lost.len(), "no other replica has restarted");
+    assert_eq!(world.replicas.started(), count + lost.len(), "no other replica should restart");
     assert_eq!(world.replicas.doubles(), Vec::<String>::new());
     took
 }
@@ -88,7 +89,7 @@ fn failover_of_a_third_of_100_workloads_takes_at_most_twice_as_long_as_one() {
         let one = run(move || fail_over(1, kills_leader));
         let many = run(move || fail_over(100, kills_leader));
         println!("with the leader: {kills_leader}; one: {one:?}, a third of 100: {many:?}");
-        assert!(many <= 2 * one, "with the leader: {kills_leader}; {many:?} against {one:?}");
+        assert!(many <= 2 * one, "leader killed: {kills_leader}; {many:?} vs {one:?}");
     }
 }
 
@@ -102,7 +103,7 @@ async fn work_at_rest(count: usize) -> [u64; 2] {
         // Stagger the start of the leases.
         tokio::time::sleep(ms(37)).await;
     }
-    until("all run", seconds(15), || all_run_on(&world, &names, WEB)).await;
+    until("all replicas are running", seconds(15), || all_run_on(&world, &names, WEB)).await;
     tokio::time::sleep(seconds(15)).await;
 
     let packets = Arc::new(AtomicU64::new(0));
@@ -121,6 +122,6 @@ fn leases_on_one_node_share_packets_and_wakeups() {
     let [packets_of_one, wake_ups_of_one] = run(|| work_at_rest(1));
     let [packets, wake_ups] = run(|| work_at_rest(30));
     println!("{packets} packets against {packets_of_one}, and {wake_ups} wake-ups against {wake_ups_of_one}");
-    assert!(packets <= 3 * packets_of_one, "{packets} packets against {packets_of_one}");
-    assert!(wake_ups <= 3 * wake_ups_of_one, "{wake_ups} wake-ups against {wake_ups_of_one}");
+    assert!(packets <= 3 * packets_of_one, "{packets} packets vs {packets_of_one}");
+    assert!(wake_ups <= 3 * wake_ups_of_one, "{wake_ups} wake-ups vs {wake_ups_of_one}");
 }

@@ -84,7 +84,7 @@ fn fifty_balancers_never_use_older_version_or_stale_health() {
             churn(&mut fleet).await;
             churn(&mut fleet).await;
             fleet.pass(seconds(2)).await;
-            assert!((25..=40).contains(&fleet.placing()), "seed {seed}: {} place", fleet.placing());
+            assert!((25..=40).contains(&fleet.placing()), "seed {seed}: {} balancers are placing", fleet.placing());
 
             race(&mut fleet);
             tokio::time::sleep(ms(seed)).await;
@@ -121,8 +121,11 @@ fn partitioned_balancer_rejects_requests_and_is_reported_as_slowest() {
         assert!(matches!(fleet.place(FIRST), Err(Unplaced::Stale { .. })) && fleet.placing() == 2);
 
         let status = fleet.status(FIRST);
-        let problem =
-            status.problems.iter().find(|problem| problem.code == "MEDIA_BALANCER_REFUSES").expect("it says so");
+        let problem = status
+            .problems
+            .iter()
+            .find(|problem| problem.code == "MEDIA_BALANCER_REFUSES")
+            .expect("the problem should be reported");
         assert!(problem.message.contains("the limit is 30 s"), "{problem:?}");
         assert!(status.media.is_some_and(|media| media.version == Some(before) && media.age_ms >= Some(30_000)));
         let agent = fleet.agent();
@@ -134,8 +137,8 @@ fn partitioned_balancer_rejects_requests_and_is_reported_as_slowest() {
         fleet.settle().await;
         fleet.pass(seconds(8)).await;
         fleet.world.crash(fleet.leader());
-        fleet.until("another node leads", seconds(10), |fleet| fleet.world.leader().is_some()).await;
-        let slowest = fleet.agent().versions.remove(0).slowest.expect("the log has it");
+        fleet.until("another node is the leader", seconds(10), |fleet| fleet.world.leader().is_some()).await;
+        let slowest = fleet.agent().versions.remove(0).slowest.expect("the slowest balancer should be recorded");
         assert!(slowest.balancer == name("lb-0") && (29_000..50_000).contains(&slowest.after_ms), "{slowest:?}");
     });
 }
@@ -182,11 +185,15 @@ fn locally_detected_relay_loss_applies_immediately_and_reaches_next_snapshot() {
         let next = fleet.place(FIRST).unwrap();
         assert_ne!(next, relay);
         let is_told = |fleet: &MediaFleet| fleet.view(other).findings.lost_by.contains_key(&relay);
-        fleet.until("the others are told", seconds(1), is_told).await;
+        fleet.until("the other balancers are notified", seconds(1), is_told).await;
         assert_eq!(fleet.place(other).as_ref(), Ok(&relay));
 
         fleet.lost.insert((FIRST + 1, relay));
-        fleet.until("the third follows the two", seconds(1), |fleet| fleet.place(other).as_ref() == Ok(&next)).await;
+        fleet
+            .until("the third balancer follows the other two", seconds(1), |fleet| {
+                fleet.place(other).as_ref() == Ok(&next)
+            })
+            .await;
         assert!(fleet.status(fleet.leader()).problems.iter().any(|problem| problem.code == "MEDIA_RELAY_DOWN"));
         fleet.lost.clear();
         fleet.settle().await;

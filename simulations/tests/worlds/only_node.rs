@@ -64,7 +64,7 @@ async fn alone(seed: u64) -> World {
     let world = world_with(seed, &[WEB, DB]).await;
     world.replicas.set_ends_after(seconds(10));
     put(&world, spec(&world, &[WEB], "one")).await;
-    until("it runs", seconds(10), || places(&world) == [host(WEB)]).await;
+    until("the workload runs", seconds(10), || places(&world) == [host(WEB)]).await;
     sleep(seconds(2)).await;
     world
 }
@@ -78,7 +78,7 @@ fn a_cluster_of_one_host_runs_and_updates_a_strict_workload() {
         world.init_cluster(AMS).await.unwrap();
         world.replicas.set_ends_after(seconds(10));
         put(&world, spec(&world, &[AMS], "one")).await;
-        until("it runs", seconds(10), || places(&world) == [host(AMS)]).await;
+        until("the workload runs", seconds(10), || places(&world) == [host(AMS)]).await;
         let seen = ProblemAges::default();
         for _ in 0..2 {
             sleep(seconds(100)).await;
@@ -106,7 +106,7 @@ fn single_node_workload_survives_partition_and_reboot_without_control_node() {
         }
         assert_eq!(places(&world), []);
         world.start(WEB).await.unwrap();
-        until("it is back", seconds(5), || places(&world) == [host(WEB)]).await;
+        until("the replica is back", seconds(5), || places(&world) == [host(WEB)]).await;
     });
 }
 
@@ -119,7 +119,7 @@ async fn leased_in_place(seed: u64) -> World {
 
 async fn add_second_node(world: &World) {
     set(world, spec(world, &[DB, WEB], "one")).await;
-    alone_until(world, "it has a lease", 30, || record(world).has_lease()).await;
+    alone_until(world, "the workload has a lease", 30, || record(world).has_lease()).await;
 }
 
 async fn confirmed(world: &World, limit: Duration) -> Duration {
@@ -140,7 +140,7 @@ fn workload_gains_failover_without_restart_when_cluster_grows_to_three_hosts() {
         }
         world.init_cluster(AMS).await.unwrap();
         put(&world, spec(&world, &[], "one")).await;
-        until("it runs", seconds(10), || places(&world) == [host(AMS)]).await;
+        until("the workload runs", seconds(10), || places(&world) == [host(AMS)]).await;
         for index in [FRA, PAR] {
             sleep(seconds(10)).await;
             let workloads = cluster_status(&world, &ProblemAges::default()).workloads;
@@ -148,7 +148,7 @@ fn workload_gains_failover_without_restart_when_cluster_grows_to_three_hosts() {
             world.join(index).await.unwrap();
             world.promote(index).await.unwrap();
         }
-        alone_until(&world, "it has a lease", 30, || record(&world).has_lease()).await;
+        alone_until(&world, "the workload has a lease", 30, || record(&world).has_lease()).await;
         sleep(seconds(20)).await;
         let status = cluster_status(&world, &ProblemAges::default()).workloads.remove(0);
         assert!(
@@ -204,7 +204,7 @@ fn replica_survives_partition_after_new_lease_is_removed() {
         let world = leased_in_place(477).await;
         stays(&world, &[host(WEB)], 5).await;
         set(&world, spec(&world, &[WEB], "one")).await;
-        alone_until(&world, "it has no lease", 60, || !record(&world).has_lease()).await;
+        alone_until(&world, "the workload has no lease", 60, || !record(&world).has_lease()).await;
         sleep(seconds(2)).await;
         cut(&world, WEB, &[AMS, FRA, PAR, DB], true);
         stays(&world, &[host(WEB)], 70).await;
@@ -229,11 +229,11 @@ fn no_other_node_starts_replica_while_new_lease_is_unconfirmed() {
             stays(&world, &[host(WEB)], 30).await;
             order(&world, ReplicaOrder::Stop).await;
             stays(&world, &[host(WEB)], 30).await;
-            assert_eq!(record(&world).stopped, None, "expired promises prove nothing");
+            assert_eq!(record(&world).stopped, None, "expired promises must not confirm the stop");
             order(&world, ReplicaOrder::Start).await;
             world.fabric.heal();
             order(&world, ReplicaOrder::MoveTo(world.hosts[DB].id.unwrap())).await;
-            alone_until(&world, "it has moved", 90, || places(&world) == [host(DB)]).await;
+            alone_until(&world, "the workload has moved", 90, || places(&world) == [host(DB)]).await;
         });
     }
 }
@@ -262,7 +262,7 @@ fn restricting_workload_to_one_node_drops_lease_without_restart() {
         let world = running(463).await;
         let before = world.replicas.running(&api());
         set(&world, spec(&world, &[WEB], "one")).await;
-        alone_until(&world, "it has no lease", 10, || !record(&world).has_lease()).await;
+        alone_until(&world, "the workload has no lease", 10, || !record(&world).has_lease()).await;
         sleep(seconds(2)).await;
         cut(&world, WEB, &[AMS, FRA, PAR, DB], true);
         stays(&world, &[host(WEB)], 30).await;
@@ -281,7 +281,7 @@ fn lease_is_dropped_only_after_replica_on_other_node_stops() {
             cut(&world, WEB, &[AMS], is_cut);
             set(&world, spec(&world, &[DB], "one")).await;
             let has_left = || !record(&world).has_lease() && places(&world) == [host(DB)];
-            alone_until(&world, "it runs on the other node without a lease", 60, has_left).await;
+            alone_until(&world, "the workload runs on the other node without a lease", 60, has_left).await;
             stays(&world, &[host(DB)], 15).await;
             assert_eq!(world.replicas.started(), 2);
         });
@@ -299,15 +299,15 @@ fn changing_only_node_waits_for_proof_that_old_replica_stopped() {
         let reason = cluster_status(&world, &ProblemAges::default()).workloads[0].reason.clone().unwrap();
         assert!(reason.contains("it may still be running on web"), "{reason}");
         world.fabric.heal();
-        alone_until(&world, "it has moved", 60, || places(&world) == [host(DB)]).await;
+        alone_until(&world, "the workload has moved", 60, || places(&world) == [host(DB)]).await;
 
         // A confirmed stop also proves that the old replica is gone.
         order(&world, ReplicaOrder::Stop).await;
-        alone_until(&world, "it has stopped", 30, || record(&world).stopped.is_some()).await;
+        alone_until(&world, "the workload has stopped", 30, || record(&world).stopped.is_some()).await;
         cut(&world, DB, &[AMS, FRA, PAR, WEB], true);
         set(&world, spec(&world, &[WEB], "one")).await;
         order(&world, ReplicaOrder::Start).await;
-        alone_until(&world, "it runs on the first node", 10, || places(&world) == [host(WEB)]).await;
+        alone_until(&world, "the workload runs on the first node", 10, || places(&world) == [host(WEB)]).await;
     });
 }
 
@@ -325,7 +325,7 @@ fn single_node_workload_keeps_lease_until_level_3() {
             world.join(index).await.unwrap();
         }
         put(&world, spec(&world, &[WEB], "one")).await;
-        until("it runs", seconds(10), || places(&world) == [host(WEB)]).await;
+        until("the workload runs", seconds(10), || places(&world) == [host(WEB)]).await;
         for index in AMS..=WEB {
             world.install(index, Level(3));
             world.reload(index).await.unwrap();
@@ -333,7 +333,7 @@ fn single_node_workload_keeps_lease_until_level_3() {
         }
         assert!(record(&world).has_lease());
         world.control().unwrap().service().unwrap().raise_level().await.unwrap();
-        until("it has no lease", seconds(10), || !record(&world).has_lease()).await;
+        until("the workload has no lease", seconds(10), || !record(&world).has_lease()).await;
         stays(&world, &[host(WEB)], 15).await;
         assert_eq!(world.replicas.started(), 1);
     });

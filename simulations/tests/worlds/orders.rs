@@ -66,7 +66,7 @@ impl Fleet {
             }
             sleep(seconds(1)).await;
         }
-        panic!("not within {limit_seconds} s: {what}\n{:#?}", self.state().certificates);
+        panic!("timed out after {limit_seconds} s: {what}\n{:#?}", self.state().certificates);
     }
 
     /// Whether at least `count` certificates were issued for each name, and its nodes have the latest.
@@ -181,7 +181,7 @@ fn replaces_deactivated_or_retired_account_and_retries_order_after_actor_failure
 
         fleet.validating(seconds(5)).await;
         Site::enable(&fleet.world, false).await.unwrap();
-        fleet.until("the order is given up", 3, |fleet| !fleet.site.authority.is_validating()).await;
+        fleet.until("the order is abandoned", 3, |fleet| !fleet.site.authority.is_validating()).await;
         Site::enable(&fleet.world, true).await.unwrap();
         fleet.until("the order is placed again", 20, |fleet| fleet.holds(SHOP, 3)).await;
         assert_eq!(fleet.site.authority.accounts(), (1, 3));
@@ -207,7 +207,7 @@ fn certificate_is_renewed_in_time_despite_leader_loss_during_order() {
                 fleet.world.fabric.set(host(from), host(to), PathCondition { cut: true, ..PathCondition::default() });
             }
         }
-        fleet.until("it gives up", 95, |fleet| !fleet.site.authority.is_validating()).await;
+        fleet.until("the order is abandoned", 95, |fleet| !fleet.site.authority.is_validating()).await;
         fleet.site.authority.fail(AuthorityFault::SlowValidation, Duration::ZERO);
         fleet.until("the next leader ends the order", 40, |fleet| fleet.state().certificates.failed_at.0 > 0).await;
         fleet.world.fabric.heal();

@@ -45,7 +45,7 @@ async fn flow_on(fleet: &mut Fleet, relay: usize) -> Flow {
             return flow;
         }
         others.push(flow);
-        assert!(others.len() < 8, "host {relay} carries none of them: {:?}", fleet.pair());
+        assert!(others.len() < 8, "host {relay} carries no flow: {:?}", fleet.pair());
     }
 }
 
@@ -60,14 +60,14 @@ async fn changes_work(fleet: &Fleet) {
         }
     })
     .await;
-    until("the consumer has it", seconds(15), || fleet.node(fleet.web).relays().link(added).is_some()).await;
+    until("the consumer has the link", seconds(15), || fleet.node(fleet.web).relays().link(added).is_some()).await;
 }
 
 /// Asserts that changes are rejected. With no control node to take a command, a node can only request changes to
 /// itself.
 async fn changes_are_refused(fleet: &Fleet) {
     let leave = Action::NodeRemove { node: fleet.id(fleet.web) };
-    let refusal = within("the refusal", seconds(10), propose_own(fleet.node(fleet.web).control(), leave)).await;
+    let refusal = within("the rejection", seconds(10), propose_own(fleet.node(fleet.web).control(), leave)).await;
     let refusal = refusal.unwrap_err();
     assert!(refusal.code == code::CONTROL_UNREACHABLE && refusal.message.contains("no control node"), "{refusal}");
 }
@@ -123,7 +123,7 @@ fn losing_drained_relay_does_not_stall_flows() {
             fleet.crash(FRA);
         };
         let (slowest, ()) = tokio::join!(flow.busy(seconds(4)), lose);
-        assert!(slowest < usual * 2, "{slowest:?}, and {usual:?} before");
+        assert!(slowest < usual * 2, "slowest: {slowest:?}, baseline: {usual:?}");
         fleet.open().await;
         assert_eq!(fleet.current_relay(), AMS);
         changes_work(&fleet).await;

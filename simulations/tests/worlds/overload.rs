@@ -108,7 +108,7 @@ async fn kill_a_relay_of_a_crowded_fleet(after: Duration) -> FleetAfterFailure {
     }
     let [usual_echoes, usual_datagrams] = count_window().await;
     let keeps_pace = usual_echoes >= flows.len() as u64 * (WINDOW.as_secs() - 1);
-    assert!(keeps_pace && sessions_begun(world, &others) == sessions, "the processor is enough at rest");
+    assert!(keeps_pace && sessions_begun(world, &others) == sessions, "the CPU should not be overloaded when idle");
 
     sleep(after).await;
     world.kill(victim);
@@ -126,7 +126,7 @@ async fn kill_a_relay_of_a_crowded_fleet(after: Duration) -> FleetAfterFailure {
 fn assert_nothing_is_lost(after: Duration) {
     let aftermath = run(move || kill_a_relay_of_a_crowded_fleet(after));
     assert_eq!((aftermath.flows_lost, aftermath.sessions_lost), (0, 0), "the relay died after {after:?}");
-    assert!(aftermath.at_rest_after.is_some(), "it is not at rest a minute after the death at {after:?}");
+    assert!(aftermath.at_rest_after.is_some(), "still busy a minute after the crash at {after:?}");
 }
 
 #[test]
@@ -155,7 +155,7 @@ fn relay_crash_at_other_times_loses_no_flows_and_causes_no_reconnect_storm() {
         let aftermath = run(move || kill_a_relay_of_a_crowded_fleet(after));
         assert_eq!(aftermath.flows_lost, 0, "the relay died after {after:?}");
         assert!(aftermath.sessions_lost < STORM_SESSIONS, "{} sessions after {after:?}", aftermath.sessions_lost);
-        assert!(aftermath.at_rest_after.is_some(), "it is not at rest a minute after the death at {after:?}");
+        assert!(aftermath.at_rest_after.is_some(), "still busy a minute after the crash at {after:?}");
     }
 }
 
@@ -186,7 +186,7 @@ fn three_overloaded_hosts_keep_flows_and_strict_replica() {
             flow.busy(seconds(30)).await;
             flows.push(flow);
         }
-        assert!(all.iter().all(|index| !grace(&world, *index).is_zero()), "each knows that it is late");
+        assert!(all.iter().all(|index| !grace(&world, *index).is_zero()), "every node should detect the overload");
         for flow in &mut flows {
             within("an echo comes back", seconds(20), flow.echo()).await;
         }
@@ -204,7 +204,7 @@ async fn runs_on_for(is_late: bool, cut_after: Duration) -> Duration {
     sleep(cut_after).await;
     assert_eq!((place(&world), grace(&world, WEB) >= ms(400)), (Some(host(WEB)), is_late));
     cut(&world, WEB, &[AMS, FRA, PAR, DB], true);
-    let ran = until("its replica stops", seconds(20), || place(&world) != Some(host(WEB))).await;
+    let ran = until("the replica stops", seconds(20), || place(&world) != Some(host(WEB))).await;
     moved(&world, DB, seconds(11)).await;
     assert_eq!(world.replicas.doubles(), Vec::<String>::new());
     ran

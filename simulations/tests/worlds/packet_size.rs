@@ -40,11 +40,11 @@ fn flows_survive_relay_that_starts_dropping_full_size_packets() {
         transfer(&mut flow, 3_000_000).await;
         assert!(began.elapsed() < seconds(2), "{:?}", began.elapsed());
         assert_ne!(fleet.current_relay(), narrow);
-        until("a relay that is too small for a circuit is warned about", seconds(60), || {
+        until("the low-MTU relay is reported", seconds(60), || {
             fleet.status(fleet.web).problems.iter().any(|problem| problem.code == "PACKETS_TOO_LARGE")
         })
         .await;
-        within("it continues", seconds(1), flow.echo()).await;
+        within("the flow continues", seconds(1), flow.echo()).await;
     });
 }
 

@@ -79,7 +79,7 @@ fn new_connection_to_dead_target_waits_as_long_as_an_open_one() {
         let mut near = fleet.connect(NEAR_PORT).await;
         let wait = seconds(FLOW_WAIT_DEFAULT_SECONDS);
         assert_eq!(within("the reset", wait + seconds(5), ended(&mut *near.read)).await, End::Reset);
-        assert!(died.elapsed() >= wait, "it was reset after {:?}", died.elapsed());
+        assert!(died.elapsed() >= wait, "the flow was reset after {:?}", died.elapsed());
     });
 }
 

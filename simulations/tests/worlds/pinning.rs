@@ -126,7 +126,7 @@ fn local_relay_rejects_forged_policy_repins_keys_and_rate_limits_audit() {
         let ber = case.stolen.me;
         // Only the leader can disprove the revocation of another control node.
         case.offer(AMS, 1_000, ber);
-        until("it is audited", seconds(60), || !case.audited().is_empty()).await;
+        until("the rejection is audited", seconds(60), || !case.audited().is_empty()).await;
         let line = "relay ams refused a policy of ber that falsely revokes control nodes, and pinned their keys again";
         for ahead in [2_000, 3_000] {
             case.offer(AMS, ahead, ams);
@@ -167,7 +167,7 @@ fn status_shows_manual_procedure_for_older_local_relay_that_cannot_repin() {
             let problems = status(leader.components(), leader_facts(leader.control(), &seen), &[], &seen).problems;
             problems.into_iter().find(|problem| problem.code == "RELAY_DISTRUSTS_CLUSTER")
         };
-        until_slowly("it is marked", seconds(60), || mark().is_some()).await;
+        until_slowly("the relay is marked", seconds(60), || mark().is_some()).await;
         let procedure = "Release 0.1.0 cannot restore trust in the keys, so update the relays first, starting with a \
                          manual upgrade of ber. Otherwise, remove the node and add it again: postroad control remove \
                          ber";
@@ -185,7 +185,7 @@ fn updated_local_relay_repins_keys_revoked_by_stored_policy() {
         case.fleet.node(AMS).context().store.write(vec![write]).unwrap();
         case.fleet.world.kill(AMS);
         case.fleet.start(AMS).await;
-        until("it is audited", seconds(30), || !case.audited().is_empty()).await;
+        until("the rejection is audited", seconds(30), || !case.audited().is_empty()).await;
         assert!(!case.revokes_any(AMS));
         case.fleet.world.propose(Action::NodeRemoveForced { node: case.stolen.me }).await.unwrap();
         all_follow(&case.fleet.world, &[AMS, case.fleet.web, case.fleet.db], AMS).await;
@@ -220,7 +220,7 @@ fn a_remote_relay_that_trusts_no_control_node_is_marked_until_it_is_reenrolled()
         all_follow(&case.fleet.world, &[fra, par], AMS).await;
         case.marked(0).await;
         for relay in [fra, par] {
-            until("it accepts the control node", seconds(30), || case.fleet.session_is_up(AMS, relay)).await;
+            until("the relay accepts the control node", seconds(30), || case.fleet.session_is_up(AMS, relay)).await;
             let trust = case.fleet.node(relay).context().credentials.trust.current();
             assert_eq!(trust.revoked_nodes, [case.stolen.me].into());
         }

@@ -60,13 +60,17 @@ fn lost_replica_is_replaced_on_another_node() {
         // The program is still listening, but the simulated network forgets the ports of all of the host's processes.
         answer(&world, WEB);
         tokio::time::sleep(seconds(30)).await;
-        assert_eq!((places(&world), world.replicas.started()), (hosts(&[WEB, DB]), 2), "a restart moves nothing");
+        assert_eq!(
+            (places(&world), world.replicas.started()),
+            (hosts(&[WEB, DB]), 2),
+            "a restart must not move replicas"
+        );
 
         cut(&world, WEB, &[AMS, FRA, PAR, DB], true);
-        let took = until("a third one", seconds(40), || places(&world).len() == 3).await;
-        assert!(took > seconds(9), "15 s after its last report, since it may come back: {took:?}");
+        let took = until("a third replica starts", seconds(40), || places(&world).len() == 3).await;
+        assert!(took > seconds(9), "expected a 15 s wait after the last report: {took:?}");
         cut(&world, WEB, &[AMS, FRA, PAR, DB], false);
-        until("the surplus stops", seconds(60), || places(&world).len() == 2).await;
+        until("the extra replica stops", seconds(60), || places(&world).len() == 2).await;
         tokio::time::sleep(seconds(60)).await;
         assert_eq!(places(&world).len(), 2);
         assert_eq!(record(&world).placements.len(), 2, "{:?}", record(&world).placements);
@@ -117,13 +121,13 @@ fn relay_restart_moves_nothing_and_lost_node_is_unrouted_until_it_returns() {
         world.crash(WEB);
         let web = world.hosts[WEB].id.unwrap();
         let has_session = || relay_of(&world.hosts[AMS]).unwrap().sessions.contains_key(&web);
-        until("its session drops", seconds(10), || !has_session()).await;
-        let took = until("it shows as offline", seconds(6), || !is_online(&world, WEB)).await;
+        until("the node's session drops", seconds(10), || !has_session()).await;
+        let took = until("the node is shown as offline", seconds(6), || !is_online(&world, WEB)).await;
         assert!(took > seconds(4), "{took:?}");
         assert_eq!(within("no attempt on the lost node", seconds(2), answers(&world, AMS, 4)).await, [DB; 4]);
         tokio::time::sleep(seconds(30)).await;
         world.start(WEB).await.unwrap();
-        until("it has healed", seconds(3), || places(&world).len() == 2).await;
+        until("both replicas run again", seconds(3), || places(&world).len() == 2).await;
     });
 }
 
@@ -157,7 +161,7 @@ fn orphaned_replica_of_removed_workload_is_stopped_and_no_longer_reported() {
         let own = || world.hosts[DB].node.as_ref().unwrap().components().workload.own();
         assert!(own()[&api()].is_some());
         until("the replicas stop", seconds(40), || places(&world).is_empty()).await;
-        until("the node knows that", seconds(2), || own().values().all(Option::is_none)).await;
+        until("the node reports no replica", seconds(2), || own().values().all(Option::is_none)).await;
     });
 }
 
@@ -175,7 +179,7 @@ fn partitioned_replica_keeps_running() {
         // The node starts its replica from its stored state while no control node responds.
         world.crash(DB);
         world.start(DB).await.unwrap();
-        until("it is back", seconds(10), || places(&world).len() == 2).await;
+        until("the replica is back", seconds(10), || places(&world).len() == 2).await;
         // Without its node's process, a replica keeps running for a limited time.
         world.kill(DB);
         tokio::time::sleep(Duration::from_mins(5)).await;
@@ -192,7 +196,7 @@ fn waiting_connections_survive_replica_count_change() {
         for (before, after) in [(TWO, Policy::default()), (Policy::default(), TWO)] {
             let world = running(78, &[WEB, DB], before).await;
             order(&world, ReplicaOrder::Stop).await;
-            until("it has stopped", seconds(60), || record(&world).stopped.is_some()).await;
+            until("the workload has stopped", seconds(60), || record(&world).stopped.is_some()).await;
             let waiting = connect(&world, AMS);
             let change = async {
                 tokio::time::sleep(seconds(5)).await;
@@ -217,7 +221,7 @@ async fn set(world: &World, edit: impl FnOnce(&mut WorkloadSpec)) {
 /// Waits until only this host runs a replica, and returns the lowest replica count seen in the meantime.
 async fn alone_on(world: &World, index: usize) -> usize {
     let mut fewest = usize::MAX;
-    until("it runs there alone", seconds(90), || {
+    until("the workload runs only on the target node", seconds(90), || {
         let found = places(world);
         fewest = fewest.min(found.len());
         found == hosts(&[index])
@@ -245,9 +249,9 @@ fn available_mode_starts_new_replica_before_stopping_old_one() {
         assert_eq!(answers(&world, AMS, 1).await, [WEB]);
 
         cut(&world, WEB, &[AMS, FRA, PAR, DB], true);
-        until("another one starts", seconds(40), || places(&world) == hosts(&[WEB, DB])).await;
+        until("another replica starts", seconds(40), || places(&world) == hosts(&[WEB, DB])).await;
         cut(&world, WEB, &[AMS, FRA, PAR, DB], false);
-        until("one stops", seconds(60), || places(&world).len() == 1).await;
+        until("one replica stops", seconds(60), || places(&world).len() == 1).await;
     });
 }
 
@@ -264,12 +268,12 @@ fn av27_failback_follows_node_order_in_every_mode() {
             };
             set(&world, |spec| spec.on = vec![db, par, web]).await;
             tokio::time::sleep(seconds(70)).await;
-            assert!(is_on(WEB) && !is_on(DB), "an order alone moves nothing: {policy:?}");
+            assert!(is_on(WEB) && !is_on(DB), "the node order alone must not cause a move: {policy:?}");
             set(&world, |spec| spec.policy.failback_delay_seconds = Some(0)).await;
-            until("it is on the first node", seconds(60), || is_on(DB) && !is_on(WEB)).await;
+            until("the workload is on the first node", seconds(60), || is_on(DB) && !is_on(WEB)).await;
             tokio::time::sleep(seconds(5)).await;
             set(&world, |spec| spec.on = vec![web, par, db]).await;
-            until("it follows the new order", seconds(60), || is_on(WEB) && !is_on(DB)).await;
+            until("the workload follows the new node order", seconds(60), || is_on(WEB) && !is_on(DB)).await;
         });
     }
 }
@@ -287,12 +291,12 @@ fn workload_with_failover_disabled_stays_on_its_node() {
                 spec.policy = Policy::AVAILABLE;
             })
             .await;
-            until("it has no lease", seconds(30), || !record(&world).has_lease()).await;
-            until("only that one is left", seconds(30), || places(&world) == hosts(&[WEB])).await;
+            until("the workload has no lease", seconds(30), || !record(&world).has_lease()).await;
+            until("only the original replica is left", seconds(30), || places(&world) == hosts(&[WEB])).await;
             cut(&world, WEB, &[AMS, FRA, PAR, DB], true);
             tokio::time::sleep(Duration::from_mins(10)).await;
             assert_eq!(places(&world), hosts(&[WEB]));
-            assert_eq!(world.replicas.running(&api()), before, "it was not restarted");
+            assert_eq!(world.replicas.running(&api()), before, "the replica must not restart");
         }
     });
 }
@@ -302,7 +306,8 @@ async fn answers(world: &World, from: usize, count: usize) -> Vec<usize> {
     let mut answered = Vec::new();
     let mut open = Vec::new();
     for _ in 0..count {
-        let (tcp, by) = within("a response", seconds(3), connect(world, from)).await.expect("it is served");
+        let (tcp, by) =
+            within("a response", seconds(3), connect(world, from)).await.expect("the connection should be served");
         answered.push(by);
         open.push(tcp);
     }
@@ -341,28 +346,28 @@ fn restart_replaces_replicas_one_at_a_time() {
         let before = world.replicas.started();
         order(&world, ReplicaOrder::Restart).await;
         let mut fewest = 2;
-        until("both are replaced", seconds(90), || {
+        until("both replicas are replaced", seconds(90), || {
             fewest = fewest.min(places(&world).len());
             world.replicas.started() == before + 2 && places(&world).len() == 2
         })
         .await;
-        assert!(fewest > 0, "one of them always runs");
+        assert!(fewest > 0, "at least one replica must always run");
 
         order(&world, ReplicaOrder::Stop).await;
-        until("the proof that it has stopped", seconds(40), || record(&world).stopped.is_some()).await;
+        until("the stop is confirmed", seconds(40), || record(&world).stopped.is_some()).await;
         assert_eq!(places(&world), []);
         tokio::time::sleep(seconds(60)).await;
-        assert_eq!(places(&world), [], "no node starts it automatically");
+        assert_eq!(places(&world), [], "a stopped workload must stay stopped");
         let ams = world.hosts[AMS].node.as_ref().unwrap();
         let seen = ProblemAges::default();
         let problems = status(ams.components(), leader_facts(ams.control(), &seen), &[], &seen).problems;
         assert!(
             !problems.iter().any(|problem| problem.code.starts_with("WORKLOAD_")),
-            "a stop is no problem: {problems:?}"
+            "a stop must not raise a problem: {problems:?}"
         );
         assert_eq!(record(&world).placements.len(), 2, "the placements are kept");
         order(&world, ReplicaOrder::Start).await;
-        until("both run", seconds(20), || places(&world) == hosts(&[WEB, DB])).await;
+        until("both replicas run", seconds(20), || places(&world) == hosts(&[WEB, DB])).await;
     });
 }
 
@@ -391,7 +396,8 @@ fn scaling_up_keeps_existing_replica_and_its_connections() {
         let world = running(75, &[WEB, DB], Policy { replicas: 1, ..Policy::default() }).await;
         assert_eq!(places(&world), hosts(&[WEB]));
         let before = world.replicas.running(&api());
-        let (mut tcp, _) = within("a response", seconds(3), connect(&world, AMS)).await.expect("it is served");
+        let (mut tcp, _) =
+            within("a response", seconds(3), connect(&world, AMS)).await.expect("the connection should be served");
         set(&world, |spec| spec.policy = TWO).await;
         until("two replicas run", seconds(20), || places(&world).len() == 2).await;
         assert!(tokio::time::timeout(seconds(60), next_byte(&mut tcp)).await.is_err(), "the connection continues");
@@ -408,19 +414,22 @@ fn scaling_down_to_one_waits_for_partitioned_node() {
         cut(&world, WEB, &[AMS], true);
         set(&world, |spec| spec.policy = TWO).await;
         let others = || places(&world).iter().filter(|place| **place != host(WEB)).count();
-        until("others run it", seconds(40), || others() == 2).await;
+        until("the other nodes run the workload", seconds(40), || others() == 2).await;
         order(&world, ReplicaOrder::Stop).await;
-        until("they stop", seconds(40), || others() == 0).await;
+        until("the other replicas stop", seconds(40), || others() == 0).await;
         tokio::time::sleep(seconds(60)).await;
-        assert_eq!(record(&world).stopped, None, "nobody knows whether it still runs there");
+        assert_eq!(record(&world).stopped, None, "the partitioned replica may still be running");
         set(&world, |spec| spec.policy = Policy::default()).await;
         tokio::time::sleep(seconds(60)).await;
-        assert!(!record(&world).has_lease(), "with a lease another node could start one");
+        assert!(!record(&world).has_lease(), "a lease would allow a second replica to start");
         cut(&world, WEB, &[AMS], false);
-        until("it has stopped", seconds(60), || record(&world).stopped.is_some() && record(&world).has_lease()).await;
+        until("the workload has stopped", seconds(60), || {
+            record(&world).stopped.is_some() && record(&world).has_lease()
+        })
+        .await;
         assert_eq!(places(&world), []);
         order(&world, ReplicaOrder::Start).await;
-        until("one runs", seconds(30), || places(&world).len() == 1).await;
+        until("one replica runs", seconds(30), || places(&world).len() == 1).await;
         assert_eq!(world.replicas.doubles(), Vec::<String>::new());
     });
 }
@@ -435,7 +444,7 @@ fn scaling_down_to_one_waits_for_replica_on_removed_node() {
         world.propose(Action::NodeRemove { node: world.hosts[index].id.unwrap() }).await.unwrap();
         order(&world, ReplicaOrder::Stop).await;
         until("only the replica of the removed node runs", seconds(40), || places(&world) == [host(index)]).await;
-        until("it has stopped", Duration::from_mins(15), || record(&world).stopped.is_some()).await;
+        until("the workload has stopped", Duration::from_mins(15), || record(&world).stopped.is_some()).await;
         assert_eq!(places(&world), []);
     });
 }
@@ -450,7 +459,7 @@ fn scaling_down_to_one_adds_lease_without_downtime() {
         let mut longest = Duration::ZERO;
         while !record(&world).has_lease() || places(&world).is_empty() {
             let began = Instant::now();
-            within("a response", seconds(20), connect(&world, AMS)).await.expect("it is served");
+            within("a response", seconds(20), connect(&world, AMS)).await.expect("the connection should be served");
             longest = longest.max(began.elapsed());
             tokio::time::sleep(Duration::from_millis(100)).await;
         }
@@ -460,7 +469,7 @@ fn scaling_down_to_one_adds_lease_without_downtime() {
         tokio::time::sleep(seconds(20)).await;
         let [alone] = places(&world)[..] else { panic!("{:?}", places(&world)) };
         world.crash([WEB, DB, PAR].into_iter().find(|index| host(*index) == alone).unwrap());
-        until("it moves as any other", seconds(11), || places(&world).len() == 1).await;
+        until("the workload fails over", seconds(11), || places(&world).len() == 1).await;
         assert_eq!(world.replicas.doubles(), Vec::<String>::new());
     });
 }
@@ -474,7 +483,7 @@ fn stop_right_after_creation_keeps_all_replicas_stopped() {
             let spec = WorkloadSpec { policy, ..spec(&world, &[WEB, DB], "one") };
             change(&world, WorkloadAction::Put { name: api(), spec: Box::new(spec), changed: None }).await;
             order(&world, ReplicaOrder::Stop).await;
-            until("the proof that it has stopped", seconds(60), || record(&world).stopped.is_some()).await;
+            until("the stop is confirmed", seconds(60), || record(&world).stopped.is_some()).await;
             tokio::time::sleep(seconds(60)).await;
             assert_eq!(places(&world), []);
         }

@@ -48,7 +48,7 @@ fn planned_stop_may_take_longer_than_lease() {
         replaced(&world, "other nodes", DB).await;
 
         order(&world, ReplicaOrder::Stop).await;
-        let took = until("the proof of the stop", seconds(40), || record(&world).stopped.is_some()).await;
+        let took = until("the stop is confirmed", seconds(40), || record(&world).stopped.is_some()).await;
         assert!(took >= seconds(24) && place(&world).is_none(), "{took:?}");
         assert_eq!((world.replicas.killed(), world.replicas.doubles()), (0, vec![]));
     });

@@ -176,7 +176,7 @@ fn flows_do_not_return_to_relay_killed_every_18_s() {
         assert!(fra.role == RelayRole::Spare && fra.why.starts_with(deferred), "{fra:?}");
         assert_eq!(web.relays().circuits.pairs.failing_relays(web.context().now()), [(fra.relay, 3)].into());
         watch.run(seconds(105)).await;
-        assert!(watch.is_on(AMS), "after three deaths it must work for two minutes: {:?}", watch.moves);
+        assert!(watch.is_on(AMS), "three crashes should cause a two-minute backoff: {:?}", watch.moves);
         assert!(watch.fleet.fleet_status().severity < Severity::Degraded, "the pool stays healthy meanwhile");
         watch.run(seconds(12)).await;
         assert!(watch.is_on(FRA), "{:?}", watch.moves);
@@ -351,11 +351,11 @@ fn a_move_to_a_relay_that_forwards_nothing_degrades_the_pool_until_it_is_retried
             if is_forwarded { Vec::new() } else { vec![datagram] }
         })));
         sleep(seconds(42)).await;
-        let failed = problem(&fleet, "REBALANCE_FAILED").expect("the control node knows it");
+        let failed = problem(&fleet, "REBALANCE_FAILED").expect("the failure should be reported");
         assert!(failed.severity == Severity::Degraded && failed.message.contains("between web and db"), "{failed:?}");
         fleet.world.fabric.tamper(None);
         sleep(seconds(100)).await;
-        within("the flow has stayed where it works", ms(100), flow.echo()).await;
+        within("the flow still works on its old relay", ms(100), flow.echo()).await;
         assert_eq!(fleet.current_relay(), AMS);
         fleet.node(fleet.web).relays().retry_failed_moves();
         until("the flow has moved", seconds(4), || !carriers(&fleet).contains(&fleet.id(AMS))).await;
@@ -411,9 +411,10 @@ fn gracefully_stopped_relay_is_not_treated_as_crashed() {
             } else {
                 fleet.crash(FRA);
             }
-            until("it has lost its role", seconds(10), || !fleet.assigned_relays().contains(&fra)).await;
+            until("the relay is unassigned", seconds(10), || !fleet.assigned_relays().contains(&fra)).await;
             fleet.start(FRA).await;
-            let took = until("it has it again", seconds(45), || fleet.assigned_relays().contains(&fra)).await;
+            let took =
+                until("the relay is assigned again", seconds(45), || fleet.assigned_relays().contains(&fra)).await;
             assert_eq!(took < REBALANCE_AFTER, is_orderly, "{took:?}");
         });
     }
@@ -433,8 +434,11 @@ fn restarting_dialling_node_does_not_reset_relay_backoff() {
         }
         fleet.crash(web);
         fleet.start(web).await;
-        let took = until("it is assigned again", seconds(60), || fleet.assigned_relays().contains(&fra)).await;
-        assert!(took > seconds(45), "after two deaths it must work for a minute, and has for 12 s: {took:?}");
+        let took = until("the relay is assigned again", seconds(60), || fleet.assigned_relays().contains(&fra)).await;
+        assert!(
+            took > seconds(45),
+            "two crashes should cause a one-minute backoff, of which 12 s had passed: {took:?}"
+        );
     });
 }
 
@@ -450,19 +454,19 @@ fn link_uses_relay_outside_control_nodes_or_status_warns() {
             sleep(seconds(5)).await;
             fleet.fleet_status();
         }
-        let warning = problem(&fleet, "LINK_DEPENDS_ON_CONTROL").expect("status warns");
+        let warning = problem(&fleet, "LINK_DEPENDS_ON_CONTROL").expect("the status should show a warning");
         let text = "no relay off the control nodes is reachable from db, so the link depends on them";
         // A problem of this severity is never an alert.
         assert_eq!((warning.message.as_str(), warning.severity), (text, Severity::Ok));
         assert!(fleet.fleet_status().severity < Severity::Degraded, "{:#?}", fleet.fleet_status().problems);
         assert_eq!(fleet.assigned_relays(), [fleet.id(AMS)]);
-        within("the link stays where it works", ms(50), flow.echo()).await;
+        within("the flow still works on its old relay", ms(50), flow.echo()).await;
 
         set_paths(&fleet, FRA, far());
         until("the far relay is included", seconds(60), || fleet.assigned_relays().len() == 2).await;
         sleep(seconds(6)).await;
         assert_eq!(problem(&fleet, "LINK_DEPENDS_ON_CONTROL"), None);
         fleet.open().await;
-        assert_eq!(fleet.current_relay(), AMS, "it is a backup while the near relay works");
+        assert_eq!(fleet.current_relay(), AMS, "the nearby relay should still be preferred");
     });
 }

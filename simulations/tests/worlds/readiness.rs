@@ -69,7 +69,7 @@ fn a_replica_keeps_its_lease_while_it_gets_ready() {
         let is_healthy = program(&world, WEB);
         is_healthy.store(false, Ordering::Relaxed);
         add(&world, Policy::STRICT, AMS).await;
-        assert_eq!(served_by(&world, AMS).await, None, "although its port is open");
+        assert_eq!(served_by(&world, AMS).await, None, "an unready replica must not be served");
         sleep(seconds(75)).await;
         is_healthy.store(true, Ordering::Relaxed);
         assert_eq!((served_by(&world, AMS).await, world.replicas.started()), (Some(WEB), 1));
@@ -77,8 +77,8 @@ fn a_replica_keeps_its_lease_while_it_gets_ready() {
         // Until the revision is proven, the replica is checked every second.
         sleep(seconds(62)).await;
         is_healthy.store(false, Ordering::Relaxed);
-        let took = until("it restarts", seconds(75), || world.replicas.started() == 2).await;
-        assert!(took > seconds(45), "one miss proves nothing: {took:?}");
+        let took = until("the replica restarts", seconds(75), || world.replicas.started() == 2).await;
+        assert!(took > seconds(45), "one failed check must not cause a restart: {took:?}");
         assert_eq!((served_by(&world, AMS).await, world.replicas.doubles()), (None, vec![]));
     });
 }
@@ -92,7 +92,7 @@ fn connections_go_only_to_healthy_replicas() {
         add(&world, Policy { replicas: 2, ..Policy::STRICT }, WEB).await;
         assert_eq!(served_by(&world, WEB).await, Some(WEB));
         is_healthy.store(false, Ordering::Relaxed);
-        until("it restarts", seconds(75), || world.replicas.started() == 3).await;
+        until("the replica restarts", seconds(75), || world.replicas.started() == 3).await;
         assert_eq!(served_by(&world, WEB).await, Some(DB));
         is_healthy.store(true, Ordering::Relaxed);
         sleep(seconds(10)).await;

@@ -63,7 +63,7 @@ fn rebalance_spreads_flows_after_drain_and_stays_stable() {
         for draining in [true, false] {
             fleet.world.propose(Action::RelayDrain { relay: fra, draining }).await.unwrap();
             sleep(seconds(20)).await;
-            assert_eq!(flows_on(&fleet, ams), 12, "nothing moves back automatically");
+            assert_eq!(flows_on(&fleet, ams), 12, "flows must not move back automatically");
         }
 
         let moves = plan(&fleet);
@@ -77,7 +77,7 @@ fn rebalance_spreads_flows_after_drain_and_stays_stable() {
             within("each flow continues", ms(100), flow.echo()).await;
         }
 
-        until_slowly("the leader knows it", seconds(20), || flows_on(&fleet, fra) == 6).await;
+        until_slowly("the leader sees the moved flows", seconds(20), || flows_on(&fleet, fra) == 6).await;
         sleep(2 * REBALANCE_AFTER).await;
         assert_eq!(relays.socket.status(key).unwrap().relay, Some(fra));
         assert_eq!((flows_on(&fleet, ams), flows_on(&fleet, fra), plan(&fleet)), (6, 6, Vec::new()));

@@ -50,7 +50,7 @@ fn a_removed_node_gets_no_certificate() {
         tokio::time::sleep(seconds(60)).await;
         let Some(node) = &fleet.world.hosts[late].node else { return };
         let expires = node.context().credentials.identity.current().peer_identity().expires;
-        assert!(expires < node.context().wall(), "it has none that is valid");
+        assert!(expires < node.context().wall(), "the node must have no valid certificate");
     });
 }
 
@@ -83,11 +83,14 @@ fn sole_surviving_control_node_recovers_cluster() {
         assert!(refused.contains("--lost ams --lost ber"), "{refused}");
 
         let left = world.go_on_alone(2, &["ams", "ber"]).await.unwrap();
-        assert!(left.lost.iter().all(|(_, lost)| lost.kept_since.is_some()), "both have a link: {left:?}");
+        assert!(
+            left.lost.iter().all(|(_, lost)| lost.kept_since.is_some()),
+            "both lost nodes should be kept for their links: {left:?}"
+        );
         world.start(2).await.unwrap();
         let kept = crate::restore::state(&world).node_by_name(&world.hosts[1].name).unwrap().0;
-        assert_ne!(world.hosts[1].id.replace(kept), Some(kept), "the lost one's number is revoked");
-        within("it leads", seconds(20), async {
+        assert_ne!(world.hosts[1].id.replace(kept), Some(kept), "the lost node's ID should be revoked");
+        within("the node is the leader", seconds(20), async {
             while world.link("second", &[2], 5_002, 1, 5_003).await.is_err() {
                 tokio::time::sleep(seconds(1)).await;
             }
@@ -139,7 +142,7 @@ fn cluster_time_in_the_future_can_be_reset_manually() {
         assert!(state().time < issued.before(359 * DAY));
         let web = fleet.node(fleet.web).context();
         tokio::time::sleep(seconds(5)).await;
-        assert!(web.clock.ahead() < Duration::from_hours(1), "no other node had followed");
-        assert_eq!(web.snapshot().unwrap().header.issued, state().time, "it accepts snapshots again");
+        assert!(web.clock.ahead() < Duration::from_hours(1), "other nodes must not follow the time jump");
+        assert_eq!(web.snapshot().unwrap().header.issued, state().time, "the node should accept snapshots again");
     });
 }

@@ -93,7 +93,7 @@ fn a_running_relay_keeps_its_identity_until_the_cluster_accepts_the_new_one() {
         assert_eq!(fleet.world.reenrol(fra, invitation).await.unwrap_err().code(), "TOKEN_USED");
         assert_eq!(key(&fleet), new);
         let has_new = || fleet.node(fra).context().snapshot().unwrap().content.me.public == new.0;
-        until("it gets snapshots for its new key", seconds(20), has_new).await;
+        until("the relay gets snapshots for its new key", seconds(20), has_new).await;
         fleet.settled().await;
         flow.busy(seconds(1)).await;
 
@@ -142,7 +142,7 @@ fn reenrolment_is_offered_for_offline_failed_or_expired_relay() {
         // Dials that resolved the name earlier would still reach the relay.
         sleep(seconds(20)).await;
         fleet.start(par).await;
-        assert_eq!(offered(&fleet, par).await, (true, true), "it runs, and nobody reaches it");
+        assert_eq!(offered(&fleet, par).await, (true, true), "the relay is running but unreachable");
         assert_eq!(offered(&fleet, fra).await, (false, true));
 
         let control = fleet.node(AMS).context();
@@ -192,7 +192,7 @@ fn wiped_relay_joins_as_new_node_and_open_flow_masks_target_outage() {
         fleet.target_stops();
         flow.busy(seconds(1)).await;
         let mut new = fleet.connect(NEAR_PORT).await;
-        assert_eq!(within("a new flow is refused", seconds(10), ended(&mut *new.read)).await, End::Reset);
+        assert_eq!(within("a new flow is rejected", seconds(10), ended(&mut *new.read)).await, End::Reset);
     });
 }
 
@@ -210,7 +210,7 @@ fn old_certificate_is_rejected_after_reenrolment() {
         let is_out = || fleet.relays.iter().all(|relay| !fleet.session_is_up(old, *relay));
         until("no relay serves the old key", seconds(90), is_out).await;
         let end = ended(&mut *flow.near.read);
-        within("its flow ends", seconds(90), end).await;
+        within("the node's flow ends", seconds(90), end).await;
         fleet.db = new;
         fleet.settled().await;
         fleet.open().await.echo().await;

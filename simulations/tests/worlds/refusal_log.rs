@@ -62,7 +62,7 @@ fn logs_first_relay_rejection_then_a_reminder_each_minute_then_recovery() {
         let began = Instant::now();
         while began.elapsed() < seconds(130) {
             let mut near = fleet.connect(NEAR_PORT).await;
-            assert_eq!(within("it is refused", seconds(10), ended(&mut *near.read)).await, End::Reset);
+            assert_eq!(within("the connection is rejected", seconds(10), ended(&mut *near.read)).await, End::Reset);
         }
         let relieved = began.elapsed().as_secs();
         left.0.store(500, Ordering::Relaxed);

@@ -56,7 +56,7 @@ fn relay_stays_pending_until_nodes_reach_its_advertised_address() {
         sleep(seconds(60)).await;
         assert!(fleet.session_is_up(fleet.web, fra) && !fleet.assigned_relays().contains(&fleet.id(fra)));
         fleet.start(AMS).await;
-        until("it is assigned", seconds(60), || fleet.assigned_relays().contains(&fleet.id(fra))).await;
+        until("the relay is assigned", seconds(60), || fleet.assigned_relays().contains(&fleet.id(fra))).await;
         let ready = relay(&fleet, fra);
         assert!(ready.state == RelayState::Ready && ready.reason.starts_with("reached by"), "{ready:?}");
     });
@@ -71,9 +71,9 @@ fn a_relay_that_most_nodes_cannot_reach_is_unreachable_and_unassigned_until_they
         let is_assigned = || fleet.assigned_relays().contains(&fleet.id(FRA));
         fleet.cut_both(fleet.web, FRA, true);
         sleep(seconds(15)).await;
-        assert_eq!(relay(&fleet, FRA).state, RelayState::Ready, "one node is no quorum");
+        assert_eq!(relay(&fleet, FRA).state, RelayState::Ready, "one node is not a quorum");
         fleet.cut_both(fleet.db, FRA, true);
-        until_slowly("status names it", seconds(30), || problem().is_some()).await;
+        until_slowly("the status reports the relay", seconds(30), || problem().is_some()).await;
         let shown = format!("{:?}", problem());
         assert!(
             shown.contains("nodes cannot reach fra:9443") && shown.contains("port forward and firewall"),
@@ -81,7 +81,7 @@ fn a_relay_that_most_nodes_cannot_reach_is_unreachable_and_unassigned_until_they
         );
         assert_eq!((relay(&fleet, FRA).state, is_assigned()), (RelayState::Unreachable, false));
         fleet.world.fabric.heal();
-        until_slowly("it is back", seconds(60), || problem().is_none() && is_assigned()).await;
+        until_slowly("the relay has recovered", seconds(60), || problem().is_none() && is_assigned()).await;
         assert_eq!(relay(&fleet, FRA).state, RelayState::Ready);
     });
 }
@@ -108,7 +108,7 @@ fn relay_removal_requires_drain_or_expired_policy_and_another_path() {
         assert_eq!(refused(&fleet, AMS, Duration::ZERO), Some(code::RELAY_LOCAL));
         assert_eq!(refused(&fleet, PAR, Duration::ZERO), Some(code::RELAY_NOT_DRAINED));
         fleet.world.propose(drain(&fleet, PAR, true)).await.unwrap();
-        until("the drained relay may go", seconds(8), || removal(&fleet, PAR, Duration::ZERO).is_ok()).await;
+        until("the drained relay can be removed", seconds(8), || removal(&fleet, PAR, Duration::ZERO).is_ok()).await;
 
         let died = fleet.node(AMS).context().wall();
         let lease = Duration::from_hours(72);
@@ -120,7 +120,7 @@ fn relay_removal_requires_drain_or_expired_policy_and_another_path() {
         sleep(seconds(200)).await;
         fleet.start(AMS).await;
         sleep(seconds(100)).await;
-        let after = relay(&fleet, FRA).removable_after.expect("an offline relay shows its earliest removal");
+        let after = relay(&fleet, FRA).removable_after.expect("an offline relay should show when it can be removed");
         assert!(after >= policy_ends && after <= died.after(lease + seconds(1)), "{after:?}, died at {died:?}");
         assert_eq!([AMS, PAR].map(|index| relay(&fleet, index).removable_after), [None, None]);
         let left = after.since(fleet.node(AMS).context().wall());
@@ -137,7 +137,7 @@ fn relay_removal_requires_drain_or_expired_policy_and_another_path() {
         fleet.start(FRA).await;
         sleep(seconds(80)).await;
         let state = fleet.node(AMS).control().group().unwrap().state();
-        assert_eq!(state.nodes[&fleet.id(FRA)].policy_ends, None, "it is back, and has a new policy");
+        assert_eq!(state.nodes[&fleet.id(FRA)].policy_ends, None, "the relay should have a new policy");
         flow.echo().await;
     });
 }
@@ -264,7 +264,7 @@ async fn serve(world: &World, policy: Policy) {
 }
 
 async fn served_by(world: &World, limit: Duration) -> usize {
-    within("a response", limit, connect(world, PAR)).await.expect("it is served").1
+    within("a response", limit, connect(world, PAR)).await.expect("the connection should be served").1
 }
 
 // Without the protected relay there would be no quorum and no path.
@@ -285,10 +285,10 @@ fn protected_relay_forwards_and_votes_but_rejects_access_to_its_host() {
             content.links.is_empty() && content.health.targets.is_empty()
         };
         sleep(seconds(2)).await;
-        assert!(!is_untouched(&world), "it is not protected before its restart");
+        assert!(!is_untouched(&world), "protection should require a restart");
         world.stop(FRA).await;
         world.start(FRA).await.unwrap();
-        assert!(is_untouched(&world), "its stored state no longer counts");
+        assert!(is_untouched(&world), "the stored state should be ignored");
 
         let fra = &world.hosts[FRA];
         let inside = listen(&world, FRA, FAR_PORT);
@@ -378,12 +378,12 @@ fn connections_fail_over_to_other_replicas_when_relays_drop_node() {
         workload::cut(&world, WEB, &[AMS, FRA, PAR, DB], true);
         let web = world.hosts[WEB].id.unwrap();
         let is_dropped = |relay: usize| !relay_of(&world.hosts[relay]).unwrap().sessions.contains_key(&web);
-        until("the relays drop it", seconds(4), || is_dropped(FRA) && is_dropped(PAR)).await;
+        until("the relays drop the node", seconds(4), || is_dropped(FRA) && is_dropped(PAR)).await;
         for _ in 0..6 {
             assert_eq!(served_by(&world, ms(100)).await, DB);
         }
         let ended =
-            within("its connection is reset immediately", seconds(2), workload::next_byte(&mut open[0].0)).await;
+            within("the connection is reset immediately", seconds(2), workload::next_byte(&mut open[0].0)).await;
         assert_eq!(ended, None);
     });
 }

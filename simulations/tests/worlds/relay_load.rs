@@ -85,7 +85,7 @@ fn overloaded_relay_keeps_its_flows_and_new_flows_open_elsewhere() {
             sleep(seconds(10)).await;
             assert_eq!((flows_on(&fleet, FRA).await, flows_on(&fleet, AMS).await), (1, 7), "{short:?}");
             let refused = fleet.service(FRA).counters.refused.get("RELAY_OVERLOADED").copied();
-            assert!(matches!(refused, Some(1 | 2)), "the other relay is tried first from then on: {refused:?}");
+            assert!(matches!(refused, Some(1 | 2)), "the other relay should now be tried first: {refused:?}");
             for flow in &mut flows {
                 within("the flow continues", ms(50), flow.echo()).await;
             }
@@ -105,7 +105,7 @@ fn cpu_overloaded_relay_admits_node_with_no_other_relay() {
         assert!(fleet.service(FRA).counters.refused.contains_key("RELAY_OVERLOADED"));
         for _ in 0..5 {
             sleep(seconds(2)).await;
-            within("the next ones do not wait", ms(100), fleet.open()).await;
+            within("later connections do not wait", ms(100), fleet.open()).await;
         }
     });
 }
@@ -132,7 +132,7 @@ fn reserved_link_is_rejected_last_and_service_resumes_after_overload() {
                 flows.push(fleet.open().await);
             } else {
                 let mut near = fleet.connect(NEAR_PORT).await;
-                assert_eq!(within("it is refused", seconds(10), ended(&mut *near.read)).await, End::Reset);
+                assert_eq!(within("the connection is rejected", seconds(10), ended(&mut *near.read)).await, End::Reset);
             }
             for flow in &mut flows {
                 within("open flows continue", ms(50), flow.echo()).await;
@@ -183,7 +183,7 @@ fn reserved_workload_is_rejected_last_and_reserving_does_not_restart_it() {
             let refused = refusals();
             let served = timeout(seconds(10), workload::connect(&world, WEB)).await.ok().flatten();
             assert_eq!(served.is_some(), opens, "{left} descriptors, reserved: {is_reserved}");
-            assert!(opens || refusals() > refused, "it is the relays that refuse");
+            assert!(opens || refusals() > refused, "the rejection should come from the relays");
         }
 
         let after = workload::record(&world);

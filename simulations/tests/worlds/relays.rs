@@ -175,7 +175,7 @@ fn a_dead_relay_is_not_chosen_until_it_has_proven_itself() {
             let circuit = fleet.circuit().expect("the circuit is established");
             assert_ne!(circuit.relay, Some(dead_id));
             let channel = circuit.channels.iter().find(|channel| channel.relay == dead_id);
-            assert!(channel.is_none_or(|channel| !channel.candidate), "a dead relay is no candidate");
+            assert!(channel.is_none_or(|channel| !channel.candidate), "a dead relay must not be a candidate");
             tokio::time::sleep(ms(200)).await;
         }
         fleet.start(dead).await;
@@ -201,13 +201,13 @@ fn nodes_reconnect_immediately_to_restarted_relay() {
         fleet.start(fra).await;
         let web = fleet.id(fleet.web);
         let db = fleet.id(fleet.db);
-        let back = until("both have a session and the endpoint is registered", seconds(3), || {
+        let back = until("both nodes have sessions and the endpoint is registered", seconds(3), || {
             let service = fleet.service(fra);
             let sessions = service.sessions.contains_key(&web) && service.sessions.contains_key(&db);
             sessions && service.registrations.len() == 1
         })
         .await;
-        assert!(back < ms(1_500), "it took {back:?}");
+        assert!(back < ms(1_500), "reconnecting took {back:?}");
         for node in [fleet.web, fleet.db] {
             let end = fleet.session(node, fra).last_error.clone().expect("the former session ended");
             assert!(end.contains("PEER_RESTARTED"), "{end}");
@@ -217,7 +217,7 @@ fn nodes_reconnect_immediately_to_restarted_relay() {
             circuit.is_some_and(|circuit| circuit.channels.iter().filter(|channel| channel.candidate).count() == 2)
         })
         .await;
-        assert!(settled < ms(1_500), "it took {settled:?}");
+        assert!(settled < ms(1_500), "the probe took {settled:?}");
     });
 }
 
@@ -236,7 +236,8 @@ fn relay_keeps_working_without_control_nodes() {
             fleet.world.fabric.set(ams, host, far);
             fleet.world.fabric.set(host, ams, far);
         }
-        crate::support::until_slowly("the near relay carries", seconds(60), || fleet.current_relay() == fra).await;
+        crate::support::until_slowly("the nearby relay carries the flow", seconds(60), || fleet.current_relay() == fra)
+            .await;
         let mut flows = vec![fleet.open().await];
         // An actor's published state may be up to 100 ms old.
         tokio::time::sleep(ms(200)).await;
@@ -252,10 +253,14 @@ fn relay_keeps_working_without_control_nodes() {
             assert_eq!(fleet.circuit().map(|circuit| circuit.moves), moves, "round {round}");
             assert_eq!(fleet.current_relay(), fra);
         }
-        assert!(!fleet.status(fra).controls.iter().any(|control| control.up), "the cut holds");
+        assert!(!fleet.status(fra).controls.iter().any(|control| control.up), "the relay should still be partitioned");
         assert_eq!(fleet.status(fleet.web).flows.open, 7);
         tokio::time::sleep(ms(200)).await;
-        assert_eq!(fleet.service(fra).counters.admitted, admitted + 6, "the cut relay itself admitted the new ones");
+        assert_eq!(
+            fleet.service(fra).counters.admitted,
+            admitted + 6,
+            "the partitioned relay should admit the new flows"
+        );
     });
 }
 
@@ -275,11 +280,14 @@ fn link_test_measures_latency_throughput_and_failover_stall() {
         assert!(loss.stall_us > 40_000 && loss.stall_us < 150_000, "{} µs", loss.stall_us);
         assert_eq!((loss.messages, loss.round_trips_us.len()), (1_000, 1_000));
         assert!(loss.to.as_ref().is_some_and(|to| *to != loss.relay));
-        assert!(fleet.circuits(fleet.web).iter().any(|circuit| circuit.relay_name == loss.to), "it moved there");
+        assert!(
+            fleet.circuits(fleet.web).iter().any(|circuit| circuit.relay_name == loss.to),
+            "the circuit should be on the reported relay"
+        );
         let db = fleet.node(fleet.db).relays();
-        assert!(link_test::latency(db, link, seconds(1)).await.is_err(), "the target's node is no consumer");
+        assert!(link_test::latency(db, link, seconds(1)).await.is_err(), "the target's node is not a consumer");
         let is_lost = |relay: &&usize| fleet.node(**relay).context().name.as_str() == loss.relay;
-        let lost = fleet.relays.iter().find(is_lost).expect("it is one of the fleet");
+        let lost = fleet.relays.iter().find(is_lost).expect("the relay is in the fleet");
         assert!(fleet.session_is_up(fleet.web, *lost), "the session outlives the test");
     });
 }

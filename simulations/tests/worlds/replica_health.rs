@@ -87,12 +87,12 @@ fn strict_replica_that_never_becomes_healthy_moves_to_next_node() {
         let mut tried = vec![host(WEB)];
         for count in [2, 3] {
             let took = until("another replica starts", seconds(130), || world.replicas.started() == count).await;
-            assert!(took >= seconds(119), "each gets its start period: {took:?}");
+            assert!(took >= seconds(119), "each replica should get its start period: {took:?}");
             let next = place(&world).unwrap();
             assert!(!tried.contains(&next), "{next:?} after {tried:?}");
             tried.push(next);
         }
-        let failure = reported_condition(&world, WEB).failure.expect("the leader has heard of it");
+        let failure = reported_condition(&world, WEB).failure.expect("the failure should be reported");
         assert!(failure.reason.ends_with("start period of 120 s: GET /up responded with status 503"), "{failure:?}");
         let (last, is_healthy) = switches.iter().find(|(index, _)| host(*index) == tried[2]).unwrap();
         is_healthy.store(true, Ordering::Relaxed);
@@ -120,8 +120,10 @@ fn a_revision_that_turns_unhealthy_after_40_s_is_rolled_back_within_5_s() {
             .await;
             proven(&world).await;
             update(&world, &good("v2").with(defect, seconds(40))).await;
-            until("it turns bad", seconds(60), || world.replicas.all(&api()).iter().any(|replica| !replica.is_well))
-                .await;
+            until("the replica becomes unhealthy", seconds(60), || {
+                world.replicas.all(&api()).iter().any(|replica| !replica.is_well)
+            })
+            .await;
             // A hung replica fails its first check only after the timeout.
             let limit = if defect == Defect::Hang { seconds(7) } else { seconds(4) };
             let rollout = || record(&world).history().rollout().unwrap().clone();
@@ -145,7 +147,7 @@ fn unhealthy_replica_gets_no_new_requests() {
         })
         .await;
         proven(&world).await;
-        until("both are healthy", seconds(5), || {
+        until("both replicas are healthy", seconds(5), || {
             [WEB, DB].iter().all(|node| reported_condition(&world, *node).is_healthy())
         })
         .await;
@@ -158,7 +160,10 @@ fn unhealthy_replica_gets_no_new_requests() {
             assert!(response.starts_with("HTTP/1.1 200"), "{response}");
             sleep(ms(100)).await;
         }
-        assert!(world.replicas.all(&api()).iter().any(|replica| !replica.is_well), "it was still running");
+        assert!(
+            world.replicas.all(&api()).iter().any(|replica| !replica.is_well),
+            "the unhealthy replica should still be running"
+        );
     });
 }
 
@@ -228,7 +233,7 @@ fn a_crashed_replica_waits_for_its_restart_delay() {
                 world.replicas.exit(&api());
                 let is_reported =
                     || reported_condition(&world, WEB).failure.is_some_and(|failure| failure.count == count);
-                let took = until("the leader hears of it", ms(500), is_reported).await;
+                let took = until("the failure is reported", ms(500), is_reported).await;
                 let took = took + moved(&world, WEB, seconds(delay + 1)).await;
                 assert!(took >= seconds(delay) && took < seconds(delay + 1), "{seed}: {took:?}");
             }
@@ -252,11 +257,15 @@ fn a_reload_reaches_each_replica_once() {
         let entry = record(&world).reloaded;
         let has_reloaded =
             |index: &usize| reported_condition(&world, *index).running.is_some_and(|running| running.reloaded == entry);
-        until("both report it", seconds(2), || [WEB, DB].iter().all(has_reloaded)).await;
+        until("both replicas report the reload", seconds(2), || [WEB, DB].iter().all(has_reloaded)).await;
         world.kill(DB);
         world.start(DB).await.unwrap();
         sleep(seconds(10)).await;
         let reloads: Vec<_> = world.replicas.all(&api()).into_iter().map(|replica| replica.reloads).collect();
-        assert_eq!((reloads, world.replicas.started()), (vec![vec![signal]; 2], 2), "a node's restart repeats nothing");
+        assert_eq!(
+            (reloads, world.replicas.started()),
+            (vec![vec![signal]; 2], 2),
+            "a node restart must not repeat the reload"
+        );
     });
 }

@@ -169,7 +169,7 @@ fn one_small_message_per_second_uses_little_bandwidth() {
         let ends = tokio::select! {
             biased;
             ends = sent_at_rest(&fleet, [fleet.web, fleet.db]) => ends,
-            () = heartbeats => unreachable!("they never end"),
+            () = heartbeats => unreachable!("heartbeats never end"),
         };
         let rates = ends.map(|sent| sent.bytes / COUNTED.as_secs());
         println!("a small message each second: {rates:?} B/s");
@@ -193,7 +193,7 @@ fn first_message_after_idle_fails_over_quickly_from_dead_relay() {
                     let relay = fleet.current_relay();
                     fleet.crash(relay);
                     sleep(ms(dead_ms)).await;
-                    let took = within("the message is answered", seconds(5), flow.echo()).await;
+                    let took = within("the response arrives", seconds(5), flow.echo()).await;
                     println!("ICMP {icmp}, dead for {dead_ms} ms: answered after {took:?}");
                     assert!(took < ms(150), "ICMP {icmp}, dead for {dead_ms} ms: {took:?}");
                     fleet.start(relay).await;
@@ -237,7 +237,7 @@ fn idle_circuits_leave_partitioned_relay_within_5_s() {
                         && circuit.channels.iter().all(|channel| channel.relay != id || !channel.candidate)
                 })
             };
-            until("both ends have left it", seconds(5), || has_left(fleet.web) && has_left(fleet.db)).await;
+            until("both ends have left the relay", seconds(5), || has_left(fleet.web) && has_left(fleet.db)).await;
         });
     }
 }
@@ -257,7 +257,7 @@ fn idle_circuits_leave_relay_whose_latency_increases() {
         let is_left = || fleet.circuits(fleet.web).iter().all(|circuit| circuit.relay != Some(id));
         let is_unused = || is_left() && !fleet.assigned_relays().contains(&id);
         // Such a sudden delay may look like an outage, in which case circuits leave without the rebalancing delay.
-        until_slowly("no circuit uses it", seconds(20) + REBALANCE_AFTER, is_unused).await;
+        until_slowly("no circuit uses the relay", seconds(20) + REBALANCE_AFTER, is_unused).await;
     });
 }
 
@@ -281,7 +281,7 @@ fn status_reports_idle_link_failure_within_30_s() {
                     if packet::is_channel_packet(datagram.bytes[0]) { Vec::new() } else { vec![datagram] }
                 })));
             }
-            let took = until_slowly("the link is named", seconds(30), || is_named(&fleet)).await;
+            let took = until_slowly("the dead link is reported", seconds(30), || is_named(&fleet)).await;
             println!("host dies: {host_dies}, on the consumer: {asks_consumer}: named after {took:?}");
         });
     }
@@ -296,7 +296,7 @@ fn an_idle_connection_whose_peer_is_gone_waits_and_is_then_reset() {
         fleet.crash(fleet.db);
         let began = Instant::now();
         let wait = seconds(FLOW_WAIT_DEFAULT_SECONDS);
-        assert_eq!(within("it ends", wait + seconds(5), ended(&mut *flow.near.read)).await, End::Reset);
+        assert_eq!(within("duplication should stop", wait + seconds(5), ended(&mut *flow.near.read)).await, End::Reset);
         assert!(began.elapsed() >= wait, "{:?}", began.elapsed());
     });
 }

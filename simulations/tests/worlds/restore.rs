@@ -97,7 +97,7 @@ fn fleet_finds_restored_control_node_at_new_address_and_reports_lost_changes() {
         assert!(now.revoked_nodes.contains(&fleet.id(stolen)) && now.revoked_nodes.contains(&fleet.id(AMS)));
         assert!(!follows(&fleet.world, stolen, dus) && !now.links.contains_key(&gone));
         let next: LinkId = fleet.world.link("next", &[late], 5_004, db, FAR_PORT).await.unwrap();
-        assert!(next > added, "no number of a link is given twice");
+        assert!(next > added, "link IDs must not be reused");
         let found = findings(&fleet.world);
         let web = host(web).ip();
         let db = host(db).ip();
@@ -120,7 +120,7 @@ fn fleet_finds_restored_control_node_at_new_address_and_reports_lost_changes() {
         fleet.start(AMS).await;
         let is_told =
             || fleet.status(AMS).problems.iter().any(|problem| problem.hint.contains("replaced by a restore"));
-        until_slowly("the lost control node knows why it is refused", seconds(30), is_told).await;
+        until_slowly("the lost control node reports why it was rejected", seconds(30), is_told).await;
     });
 }
 
@@ -137,7 +137,11 @@ fn without_relay_nodes_find_restored_control_node_at_old_or_given_address() {
         let again = fleet.world.add(HostPlan { name: "ams", role: Role::Control });
         fleet.world.restore(again, backup.clone()).await.unwrap();
         all_follow(&fleet.world, &[web, db], again).await;
-        assert_eq!(state(&fleet.world).links[&local].spec.target, fleet.id(again), "it has the links of its name");
+        assert_eq!(
+            state(&fleet.world).links[&local].spec.target,
+            fleet.id(again),
+            "the node should inherit the links of its name"
+        );
 
         let first = state(&fleet.world).version;
         fleet.crash(again);
@@ -169,7 +173,7 @@ fn replica_survives_restore_and_epochs_keep_increasing() {
         let mut world = running(703).await;
         let backup = world.backup().await.unwrap();
         order(&world, ReplicaOrder::Stop).await;
-        until("it has stopped", seconds(30), || record(&world).stopped.is_some()).await;
+        until("the workload has stopped", seconds(30), || record(&world).stopped.is_some()).await;
         order(&world, ReplicaOrder::Start).await;
         moved(&world, WEB, seconds(20)).await;
         until("any node may take over", seconds(10), || record(&world).lease.wanted == Wanted::Running).await;
@@ -210,7 +214,7 @@ fn reenrolling_under_new_authority_keeps_workload_and_never_runs_it_twice() {
         world.crash(AMS);
         world.restore(dus, backup).await.unwrap();
         for index in [DB, FRA, PAR] {
-            assert_eq!(place(&world).is_some(), index != PAR, "the old voters are a majority until the first moves");
+            assert_eq!(place(&world).is_some(), index != PAR, "the old voters form a quorum until one is replaced");
             let node = world.hosts[index].id.unwrap();
             assert_ne!(state(&world).nodes[&node].public, before.nodes[&node].public);
             world.stop(index).await;
@@ -233,7 +237,7 @@ fn restored_strict_workload_unknown_to_its_voters_stays_stopped() {
         let mut world = running(704).await;
         let backup = world.backup().await.unwrap();
         change(&world, WorkloadAction::Remove { name: api(), is_vouched: true }).await;
-        until("it has stopped", seconds(30), || place(&world).is_none()).await;
+        until("the workload has stopped", seconds(30), || place(&world).is_none()).await;
         let started = world.replicas.started();
         world.crash(AMS);
         let again = world.add(HostPlan { name: "ams", role: Role::Control });
@@ -243,7 +247,7 @@ fn restored_strict_workload_unknown_to_its_voters_stays_stopped() {
         assert_eq!(world.replicas.started(), started);
         assert!(state(&world).restore.as_ref().unwrap().held.contains(&api()));
         order(&world, ReplicaOrder::Start).await;
-        until("it runs at the operator's word", seconds(20), || place(&world).is_some()).await;
+        until("the workload starts on request", seconds(20), || place(&world).is_some()).await;
     });
 }
 
@@ -306,18 +310,18 @@ fn restored_nodes_get_no_new_secrets_until_report_is_accepted() {
         uses.program.secrets = vec![SecretUse::newest(api(), SecretTarget::Variable("PASSWORD".to_owned()))];
         change(&world, WorkloadAction::Put { name: "other".parse().unwrap(), spec: Box::new(uses), changed: None })
             .await;
-        until("a secret of the backup is given", seconds(20), || holds(&world, DB) == 1).await;
+        until("a secret from the backup is delivered", seconds(20), || holds(&world, DB) == 1).await;
         set(&world, b"new").await;
         let asks = |index: usize| {
             let snapshot = world.hosts[index].node.as_ref().unwrap().context().snapshot().unwrap();
             let restored = state(&world).restore.as_ref().unwrap().version;
             snapshot.content.workloads.secrets.keys().any(|version| *version > restored)
         };
-        until("a node may start a replica with it", seconds(30), || asks(WEB) || asks(DB)).await;
+        until("a node requests the new secret", seconds(30), || asks(WEB) || asks(DB)).await;
         sleep(seconds(5)).await;
         assert_eq!([WEB, DB].map(|index| holds(&world, index)), [1, 1]);
         world.propose(Action::RestoreAccept { findings: findings(&world).len() as u64 }).await.unwrap();
         set(&world, b"newer").await;
-        until("the new secret is given", seconds(30), || holds(&world, WEB) > 1 || holds(&world, DB) > 1).await;
+        until("the new secret is delivered", seconds(30), || holds(&world, WEB) > 1 || holds(&world, DB) > 1).await;
     });
 }

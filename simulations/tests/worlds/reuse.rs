@@ -132,11 +132,15 @@ impl Site {
                 sleep(ms(50)).await;
             }
         };
-        within("the replica loses its work", seconds(30), asking).await;
-        assert!(remote.was_refused(), "the ingress learns that the request may go elsewhere");
-        assert!(self.world.replicas.places(&api()).contains(&host(WEB)), "the replica itself would still answer");
+        within("the replica is taken out of service", seconds(30), asking).await;
+        assert!(remote.was_refused(), "the request should be safe to retry elsewhere");
+        assert!(self.world.replicas.places(&api()).contains(&host(WEB)), "the replica itself should still respond");
         assert!(answered > 2 && pool.take(self.own(WEB), &api()).is_none(), "{answered}");
-        assert_eq!(self.seen().bytes - before, answered * (HEAD.len() + 1), "nothing of the last request has arrived");
+        assert_eq!(
+            self.seen().bytes - before,
+            answered * (HEAD.len() + 1),
+            "the last request must not reach the replica"
+        );
     }
 }
 
@@ -151,11 +155,11 @@ fn connection_is_reused_for_requests_and_closed_when_idle() {
                 assert_eq!(ask(&mut stream).await, Some(WEB));
                 pool.put(stream);
                 sleep(ms(900)).await;
-                stream = pool.take(site.own(index), &api()).expect("it is kept");
+                stream = pool.take(site.own(index), &api()).expect("the connection should be pooled");
             }
             assert_eq!(site.seen().open, 1);
             pool.put(stream);
-            until("it is closed", ms(1_400), || site.seen().open == 0).await;
+            until("the connection is closed", ms(1_400), || site.seen().open == 0).await;
         }
 
         let pool = site.pool(AMS);
@@ -172,9 +176,12 @@ fn connection_is_reused_for_requests_and_closed_when_idle() {
             let node = site.world.hosts[index].node.as_ref().unwrap();
             status(node.components(), None, &[], &ProblemAges::default()).flows.lanes
         });
-        assert!(receiver.received_bytes > LARGE as u64 / 4, "a large answer takes a lane: {sender:?} {receiver:?}");
+        assert!(
+            receiver.received_bytes > LARGE as u64 / 4,
+            "a large response should use a lane: {sender:?} {receiver:?}"
+        );
         pool.put(stream);
-        assert!(pool.take(site.own(AMS), &api()).is_none(), "a refusal would no longer be told from a failure");
+        assert!(pool.take(site.own(AMS), &api()).is_none(), "a stream with a lane must not be reused");
     });
 }
 
@@ -241,7 +248,7 @@ fn link_requests_wait_for_target_and_reuse_only_connections_to_current_target() 
             for _ in 0..2 {
                 assert_eq!(ask(&mut stream).await, Some(DB));
                 pool.put(stream);
-                stream = pool.take(link, &api()).expect("it is kept");
+                stream = pool.take(link, &api()).expect("the connection should be pooled");
             }
             retarget(1, ms(0)).await;
             pool.put(stream);
@@ -261,8 +268,10 @@ fn address_is_checked_on_demand_and_can_fail_despite_running_replica() {
         sleep(seconds(10)).await;
         assert_eq!(site.seen().bytes, 0);
         cut(&site.world, DB, &[AMS, FRA, PAR], true);
-        until("both are checked", seconds(13), || routing.check_addresses().iter().all(|address| address.is_checked))
-            .await;
+        until("both addresses are checked", seconds(13), || {
+            routing.check_addresses().iter().all(|address| address.is_checked)
+        })
+        .await;
         let found: Vec<_> = routing
             .check_addresses()
             .into_iter()

@@ -112,7 +112,7 @@ fn preadmitted_tunnels_cannot_use_revoked_route() {
                 }
             }
         };
-        assert!(tokio::time::timeout(seconds(15), reaches).await.is_err(), "it reached the target");
+        assert!(tokio::time::timeout(seconds(15), reaches).await.is_err(), "the connection reached the target");
     });
 }
 
@@ -149,7 +149,7 @@ fn revoking_route_closes_only_its_own_flows() {
             case.grant().await;
             let flow = case.open().await;
             case.revoke().await;
-            assert!(case.ends(flow).await < seconds(1), "it was cut off for {cut_seconds} s");
+            assert!(case.ends(flow).await < seconds(1), "after a partition of {cut_seconds} s");
         }
 
         let began = Instant::now();
@@ -181,10 +181,10 @@ fn revocations_reach_nodes_that_are_cut_off() {
         case.revoke().await;
         let began = Instant::now();
         let took = case.ends(flow).await;
-        assert!(took < seconds(1), "the target's end resets it: {took:?}");
+        assert!(took < seconds(1), "the target should reset the flow: {took:?}");
         let knows = |fleet: &Fleet| fleet.service(fra).revocations.is_revoked(case.link, Generation(1));
-        crate::support::until("the relay knows", seconds(15), || knows(&case.fleet)).await;
-        assert!(began.elapsed() > seconds(1), "it first gets time to learn of it by itself");
+        crate::support::until("the relay has the revocation", seconds(15), || knows(&case.fleet)).await;
+        assert!(began.elapsed() > seconds(1), "forwarding to the relay should be delayed");
         let notified = || {
             let report = case.fleet.session(web, fra);
             report.revocations > Version(0)
@@ -194,7 +194,7 @@ fn revocations_reach_nodes_that_are_cut_off() {
         let relays = case.fleet.node(web).relays();
         assert!(relays.link(case.link).is_some());
         case.fleet.world.fabric.heal();
-        crate::support::until("its snapshot follows", seconds(40), || {
+        crate::support::until("the node's snapshot is updated", seconds(40), || {
             case.fleet.node(web).relays().link(case.link).is_none()
         })
         .await;
@@ -215,7 +215,7 @@ fn a_relay_that_restarts_keeps_its_revocations() {
         case.fleet.cut_both(AMS, fra, true);
         case.revoke().await;
         let knows = |fleet: &Fleet| fleet.service(fra).revocations.is_revoked(case.link, Generation(1));
-        crate::support::until("a node has told the relay", seconds(15), || knows(&case.fleet)).await;
+        crate::support::until("a node has notified the relay", seconds(15), || knows(&case.fleet)).await;
         for node in [case.fleet.web, case.fleet.db] {
             case.fleet.cut_both(node, fra, true);
         }
@@ -223,9 +223,9 @@ fn a_relay_that_restarts_keeps_its_revocations() {
         case.fleet.crash(fra);
         case.fleet.start(fra).await;
         tokio::time::sleep(seconds(1)).await;
-        let routes = policy(&case.fleet).expect("it has a snapshot on its disk").routes;
-        assert!(routes.contains_key(&case.link), "which still has the link: {routes:?}");
-        crate::support::until("the relay knows them again", seconds(2), || knows(&case.fleet)).await;
+        let routes = policy(&case.fleet).expect("the relay should have a stored snapshot").routes;
+        assert!(routes.contains_key(&case.link), "the stored snapshot should have the link: {routes:?}");
+        crate::support::until("the relay has the revocations again", seconds(2), || knows(&case.fleet)).await;
     });
 }
 
@@ -250,16 +250,16 @@ fn revocations_by_a_removed_control_node_are_forgotten() {
         let signed = Box::new(sign_revocations(&keys.snapshot, fleet.id(thief), certified, &list));
 
         let fra = fleet.relays[1];
-        let session = fleet.node(fleet.web).relays().session(fleet.id(fra)).expect("a session").connection;
+        let session = fleet.node(fleet.web).relays().session(fleet.id(fra)).expect("the session exists").connection;
         let response = session.call::<_, NodeResponse>(&NodeRequest::Revocations { signed }, CALL_TIMEOUT).await;
         assert!(matches!(response, Ok(NodeResponse::Done)), "{response:?}");
         let refuses = |fleet: &Fleet| fleet.service(fra).revocations.is_revoked(link, Generation(1));
-        crate::support::until("the relay takes them", seconds(2), || refuses(&fleet)).await;
+        crate::support::until("the relay accepts the revocations", seconds(2), || refuses(&fleet)).await;
 
         let node = fleet.id(thief);
         fleet.node(AMS).control().consensus.as_ref().unwrap().demote(node).await.unwrap();
         fleet.world.propose(Action::NodeRemove { node }).await.unwrap();
-        crate::support::until("the relay forgets them", seconds(10), || !refuses(&fleet)).await;
+        crate::support::until("the relay drops the revocations", seconds(10), || !refuses(&fleet)).await;
     });
 }
 
@@ -289,7 +289,7 @@ fn pending_and_stale_revocations_are_counted() {
         assert_eq!(counted(&case), (0, 1));
         assert!(message(&case, "RELAY_STALE").starts_with("relay fra is stale for 1 link route:"));
         case.fleet.start(fra).await;
-        crate::support::until("it has applied everything", seconds(20), || counted(&case) == (0, 0)).await;
+        crate::support::until("the relay has applied all revocations", seconds(20), || counted(&case) == (0, 0)).await;
     });
 }
 
@@ -334,7 +334,7 @@ fn stale_relay_is_not_used_for_revoked_routes() {
         let late = applications.tcp_connect(address).await.unwrap();
         for _ in 0..20 {
             tokio::time::sleep(ms(250)).await;
-            assert_eq!(asked(&case), 0, "a stale relay is not even asked");
+            assert_eq!(asked(&case), 0, "a stale relay must not be tried");
         }
         drop((early, late));
         // The target rejects a stale relay's admissions for this link. Flows that are already open through it continue.
@@ -384,7 +384,7 @@ fn a_connection_waits_for_its_new_route() {
         send(&mut *near.write, 9, 0, 8).await.unwrap();
         tokio::time::sleep(seconds(3)).await;
         case.fleet.cut_both(AMS, web, false);
-        let mut far = within("it goes to the new target", seconds(20), moved.accept()).await.unwrap();
+        let mut far = within("the connection reaches the new target", seconds(20), moved.accept()).await.unwrap();
         assert_eq!(receive(&mut *far.read, 9, 0, 8).await, Ok(()));
     });
 }
@@ -405,7 +405,10 @@ fn immediately_reconnecting_client_waits_for_new_route() {
         let address = SocketAddr::new(case.fleet.world.hosts[web].host.ip(), NEAR);
         let reconnects = async {
             assert_eq!(ended(&mut *flow.near.read).await, End::Reset);
-            assert!(!case.fleet.node(web).relays().is_revoked(case.link, Generation(1)), "it has heard already");
+            assert!(
+                !case.fleet.node(web).relays().is_revoked(case.link, Generation(1)),
+                "the revocation arrived too early for this test"
+            );
             let mut near = applications.tcp_connect(address).await.unwrap();
             send(&mut *near.write, 9, 0, 8).await.unwrap();
             near
@@ -414,7 +417,7 @@ fn immediately_reconnecting_client_waits_for_new_route() {
         let (_near, done) = tokio::join!(reconnects, retarget);
         done.unwrap();
         case.fleet.cut_both(AMS, web, false);
-        let mut far = within("it goes to the new target", seconds(20), moved.accept()).await.unwrap();
+        let mut far = within("the connection reaches the new target", seconds(20), moved.accept()).await.unwrap();
         assert_eq!(receive(&mut *far.read, 9, 0, 8).await, Ok(()));
     });
 }
@@ -431,14 +434,14 @@ fn a_new_route_waits_for_its_target() {
         let target_address = SocketAddr::new(case.fleet.world.hosts[db].host.ip(), FAR + 1).to_string();
         let moved = listen(&case.fleet.world, db, FAR + 1);
         case.fleet.world.propose(Action::LinkRetarget { link: case.link, target_address }).await.unwrap();
-        assert!(case.ends(flow).await < seconds(1), "the consumer's end is enough");
+        assert!(case.ends(flow).await < seconds(1), "the consumer alone should end the flow");
         tokio::time::sleep(ms(300)).await;
         let address = SocketAddr::new(case.fleet.world.hosts[web].host.ip(), NEAR);
         let mut near = case.fleet.world.hosts[web].applications.tcp_connect(address).await.unwrap();
         send(&mut *near.write, 9, 0, 8).await.unwrap();
         tokio::time::sleep(seconds(3)).await;
         case.fleet.cut_both(AMS, db, false);
-        let mut far = within("it goes to the new target", seconds(6), moved.accept()).await.unwrap();
+        let mut far = within("the connection reaches the new target", seconds(6), moved.accept()).await.unwrap();
         assert_eq!(receive(&mut *far.read, 9, 0, 8).await, Ok(()));
     });
 }

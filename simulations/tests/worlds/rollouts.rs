@@ -302,7 +302,7 @@ fn a_workload_from_level_1_restarts_with_its_first_revision() {
         for old in replicas(&world).into_iter().filter(|replica| replica.command[1] == "v1") {
             world.replicas.afflict(&api(), old.host, Some(Defect::Crash));
         }
-        until("both restart", seconds(10), || world.replicas.started() == started + 2).await;
+        until("both replicas restart", seconds(10), || world.replicas.started() == started + 2).await;
         assert_eq!(versions(&world), before);
         until("the rollback", seconds(60), || rollout(&world).state == RolloutState::RolledBack).await;
         assert_eq!(versions(&world), ["v1"; 3]);

@@ -31,7 +31,7 @@ async fn add(world: &World, name: &str, size: u64, mut spec: WorkloadSpec) {
 
 async fn runs_on(world: &World, name: &str, index: usize) {
     let name: Name = name.parse().unwrap();
-    until("it runs", seconds(40), || !world.replicas.places(&name).is_empty()).await;
+    until("the workload runs", seconds(40), || !world.replicas.places(&name).is_empty()).await;
     assert_eq!(world.replicas.places(&name), [host(index)], "{name}");
 }
 
@@ -65,7 +65,7 @@ fn failover_without_control_nodes_avoids_full_spare() {
         runs_on(&world, "a", DB).await;
         add(&world, "b", 6, spec(&world, &[WEB], "one")).await;
         sleep(seconds(75)).await;
-        assert_eq!(world.replicas.started(), 2, "the new ranks restart nothing");
+        assert_eq!(world.replicas.started(), 2, "a new ranking must not restart replicas");
         world.crash(AMS);
         world.crash(DB);
         runs_on(&world, "a", PAR).await;

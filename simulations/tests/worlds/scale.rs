@@ -84,7 +84,7 @@ fn unaffected_node_gets_no_snapshot_and_is_not_reported_behind() {
         let version = fleet.state().unwrap().version;
         assert_eq!([4, 5, 6].map(|node| held(&fleet, node)), [before, version, version]);
         assert_eq!(facts(&fleet, &seen).reports[&fleet.id(4).unwrap()].snapshot, version);
-        until("its lease is renewed", seconds(31), || held(&fleet, 4) > version).await;
+        until("the node's lease is renewed", seconds(31), || held(&fleet, 4) > version).await;
     });
 }
 

@@ -108,7 +108,7 @@ fn a_node_gets_a_key_only_once_it_may_run_the_workload() {
         let ids = keys(&world, AMS);
         assert_eq!((ids.len(), keys(&world, DB)), (1, ids.clone()));
         let given = async |index: usize| {
-            let connection = control(&world, index).connections().into_values().next().expect("it is connected");
+            let connection = control(&world, index).connections().into_values().next().expect("the node is connected");
             let request = ControlRequest::SecretKeys { ids: ids.clone() };
             let level = control(&world, index).level();
             match connection.call_at(level, &request, CALL_TIMEOUT).await.unwrap() {
@@ -165,7 +165,7 @@ async fn recover(world: &mut World) {
     (0..3).for_each(|index| world.crash(index));
     world.go_on_alone(2, &["ams", "ber"]).await.unwrap();
     world.start(2).await.unwrap();
-    until("it leads", seconds(20), || world.leader() == Some(2)).await;
+    until("the node is the leader", seconds(20), || world.leader() == Some(2)).await;
     sleep(seconds(2)).await;
 }
 
@@ -182,12 +182,12 @@ fn secret_key_reaches_control_nodes_that_were_down_or_are_promoted_later() {
         sleep(seconds(1)).await;
 
         recover(&mut world).await;
-        assert!(!set(&world, 2, "first").await.unwrap().is_new, "it can decrypt the value");
+        assert!(!set(&world, 2, "first").await.unwrap().is_new, "the node should decrypt the existing value");
         let new = world.add(HostPlan { name: "dus", role: Role::Control });
         world.run_workloads(new);
         world.join(new).await.unwrap();
         sleep(seconds(5)).await;
-        assert_eq!(keys(&world, new), BTreeSet::new(), "a token for a control node gives no key");
+        assert_eq!(keys(&world, new), BTreeSet::new(), "a control node token must not give access to the key");
         world.promote(new).await.unwrap();
         until("the promoted node has the key", seconds(20), || keys(&world, new) == keys(&world, 2)).await;
 
@@ -237,7 +237,7 @@ fn the_key_of_a_replaced_value_is_deleted_from_the_disk() {
         sleep(KEY_UNUSED_FOR / 2 + Duration::from_mins(3)).await;
         world.crash(AMS);
         world.start(AMS).await.unwrap();
-        until("it leads", seconds(20), || world.leader() == Some(AMS)).await;
+        until("the node is the leader", seconds(20), || world.leader() == Some(AMS)).await;
         assert_eq!((keys(&world, AMS).len(), secret_keys::without_key(control(&world, AMS))), (1, vec![]));
     });
 }

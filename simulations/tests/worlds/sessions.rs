@@ -21,7 +21,10 @@ async fn extra_connection(fleet: &Fleet, node: usize, relay: usize) -> Connectio
     let address = (fleet.world.hosts[relay].host.ip(), PORT).into();
     let expect = ExpectedPeer { node: Some(fleet.id(relay)), role: Role::Relay };
     let outbound = &fleet.node(node).context().outbound;
-    outbound.connect(address, Protocol::Relay, expect, transport::session()).await.expect("it is the node itself")
+    outbound
+        .connect(address, Protocol::Relay, expect, transport::session())
+        .await
+        .expect("the node's own identity should be accepted")
 }
 
 // A session freezes and the node registers again with a newer one. The old session's goodbye then arrives, either
@@ -34,7 +37,7 @@ fn late_goodbye_from_old_session_does_not_close_new_one() {
         let db = fleet.db;
         let frozen = fleet.session(db, fra).generation;
         fleet.cut_both(db, fra, true);
-        until("the session is given up", seconds(6), || !fleet.session_is_up(db, fra)).await;
+        until("the session is dropped", seconds(6), || !fleet.session_is_up(db, fra)).await;
         fleet.cut_both(db, fra, false);
         fleet.settled().await;
         let serves = |fleet: &Fleet| {
@@ -112,7 +115,7 @@ fn relay_drops_dead_host_but_keeps_briefly_frozen_one() {
         fleet.world.fabric.pause_until(fleet.world.hosts[db].host, rest);
         fleet.world.hosts[db].clock.pause_until(rest);
         tokio::time::sleep(seconds(4)).await;
-        assert_eq!(fleet.session(db, fra).generation, before, "the session is the same");
+        assert_eq!(fleet.session(db, fra).generation, before, "the session should not have reconnected");
         assert!(fleet.session_is_up(db, fra));
 
         fleet.crash(db);
@@ -151,7 +154,7 @@ fn graceful_restart_holds_new_connections() {
                 .filter(|relay| fleet.service(**relay).registrations.values().any(|known| known.held_until.is_some()))
                 .count()
         };
-        assert_eq!(gone(&fleet), 2, "both relays know that it comes again");
+        assert_eq!(gone(&fleet), 2, "both relays should hold the registration");
         let mut held = fleet.connect(NEAR_PORT).await;
         send(&mut *held.write, 5, 0, 100).await.unwrap();
         tokio::time::sleep(seconds(7)).await;
@@ -167,7 +170,7 @@ fn graceful_restart_holds_new_connections() {
         tokio::time::sleep_until(announced + seconds(14)).await;
         assert_eq!(gone(&fleet), 2);
         tokio::time::sleep(seconds(2)).await;
-        assert_eq!(gone(&fleet), 0, "who does not come back is forgotten");
+        assert_eq!(gone(&fleet), 0, "a node that does not return should be dropped");
     });
 }
 

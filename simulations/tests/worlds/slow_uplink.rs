@@ -41,7 +41,10 @@ fn saturating_slow_uplink_loses_no_sessions() {
             println!("{bytes_per_second} B/s, {queue_delay_max:?}: it took {took:?}, a message {slowest:?}");
             assert_eq!(generations().collect::<Vec<_>>(), before, "no session was lost");
             // Probes use part of the uplink, and the queue may fill up once before its delay is detected.
-            assert!(took < seconds(45) && slowest < seconds(7), "it took {took:?}, a message {slowest:?}");
+            assert!(
+                took < seconds(45) && slowest < seconds(7),
+                "the transfer took {took:?}, the slowest message {slowest:?}"
+            );
         });
     }
 }

@@ -98,7 +98,7 @@ fn places(world: &World) -> Vec<usize> {
 }
 
 async fn runs_on(world: &World, hosts: &[usize], limit: u64) -> u64 {
-    until(&format!("it runs on {hosts:?}"), seconds(limit), || places(world) == hosts).await.as_secs()
+    until(&format!("the workload runs on {hosts:?}"), seconds(limit), || places(world) == hosts).await.as_secs()
 }
 
 /// The hosts that respond to the consumer, once it has had time to query the voters.
@@ -106,7 +106,8 @@ async fn answering(world: &World) -> Vec<usize> {
     let mut open = Vec::new();
     let mut hosts = BTreeSet::new();
     for _ in 0..6 {
-        let (tcp, by) = within("a response", seconds(4), connect(world, PAR)).await.expect("it is served");
+        let (tcp, by) =
+            within("a response", seconds(4), connect(world, PAR)).await.expect("the connection should be served");
         open.push(tcp);
         hosts.insert(by);
         sleep(seconds(1) / 2).await;
@@ -132,9 +133,9 @@ fn av50_one_spare_steps_in_for_each_lost_replica_and_the_next_leader_keeps_it() 
         assert_eq!((answering(&world).await, world.replicas.started()), (vec![ONE, TWO], 4));
 
         world.start(AMS).await.unwrap();
-        until("the lost ones are given up", seconds(40), || shown(&world).unfenced == ["web", "db"]).await;
+        until("the lost replicas are abandoned", seconds(40), || shown(&world).unfenced == ["web", "db"]).await;
         assert_eq!((shown(&world).serving().count(), answering(&world).await), (2, vec![ONE, TWO]));
-        assert_eq!(world.replicas.started(), 4, "no stand-in has restarted");
+        assert_eq!(world.replicas.started(), 4, "no spare should restart");
     });
 }
 
@@ -147,15 +148,19 @@ fn av50_the_only_replica_is_replaced_when_it_dies_with_the_control_plane() {
         let first = epoch(&world);
         world.crash(AMS);
         world.crash(WEB);
-        let waiting = within("the connection is answered", seconds(REPLACED_WITHIN + 2), connect(&world, PAR)).await;
+        let waiting =
+            within("the connection gets a response", seconds(REPLACED_WITHIN + 2), connect(&world, PAR)).await;
         assert!(waiting.is_some_and(|(_, by)| by == ONE) && epoch(&world) > first);
 
         world.crash(ONE);
         world.start(ONE).await.unwrap();
-        assert_eq!(runs_on(&world, &[ONE], 5).await, 0, "after a reboot it needs no new vote");
+        assert_eq!(runs_on(&world, &[ONE], 5).await, 0, "a rebooted spare needs no new vote");
         sleep(seconds(3)).await;
         world.crash(ONE);
-        assert!(runs_on(&world, &[TWO], REPLACED_WITHIN + 3).await >= 15, "a stand-in is replaced like a replica");
+        assert!(
+            runs_on(&world, &[TWO], REPLACED_WITHIN + 3).await >= 15,
+            "an active spare is replaced like any replica"
+        );
 
         world.start(WEB).await.unwrap();
         answer(&world, WEB);
@@ -164,7 +169,7 @@ fn av50_the_only_replica_is_replaced_when_it_dies_with_the_control_plane() {
         for _ in 0..12 {
             answering(&world).await;
         }
-        assert_eq!(places(&world).len(), 1, "the leader has retired one without a gap");
+        assert_eq!(places(&world).len(), 1, "the leader should retire one replica without downtime");
     });
 }
 
@@ -178,7 +183,7 @@ fn replacing_replica_requires_relay_quorum_and_does_not_stop_old_one() {
         sleep(seconds(40)).await;
         cut(&world, ONE, &[FRA, PAR], false);
         sleep(seconds(20)).await;
-        assert_eq!(world.replicas.started(), 1, "one relay misses the replica, and a spare has missed everybody");
+        assert_eq!(world.replicas.started(), 1, "a spare must not start without a quorum of relays");
         cut(&world, WEB, &[PAR], true);
         runs_on(&world, &[WEB, ONE], REPLACED_WITHIN).await;
         sleep(seconds(20)).await;
@@ -207,12 +212,12 @@ fn stop_waits_for_active_spare_but_not_idle_spare() {
         let mut world = running(5, Policy::AVAILABLE).await;
         cut(&world, ONE, &[AMS], true);
         order(&world, ReplicaOrder::Stop).await;
-        until("it has stopped", seconds(12), || record(&world).stopped.is_some()).await;
+        until("the workload has stopped", seconds(12), || record(&world).stopped.is_some()).await;
         sleep(seconds(2)).await;
         world.crash(AMS);
         world.kill(WEB);
         sleep(seconds(30)).await;
-        assert_eq!(places(&world), [0; 0], "the spare that has missed the stop gets no votes");
+        assert_eq!(places(&world), [0; 0], "a spare that missed the stop must get no votes");
 
         let mut world = running(6, Policy::AVAILABLE).await;
         world.crash(AMS);
@@ -228,7 +233,7 @@ fn stop_waits_for_active_spare_but_not_idle_spare() {
         sleep(seconds(40)).await;
         assert!(places(&world) == [ONE] && record(&world).stopped.is_none() && !record(&world).has_lease());
         cut(&world, ONE, &[AMS], false);
-        until("it has stopped", seconds(40), || record(&world).stopped.is_some()).await;
+        until("the workload has stopped", seconds(40), || record(&world).stopped.is_some()).await;
         assert_eq!(places(&world), [0; 0]);
     });
 }
@@ -244,7 +249,7 @@ fn stop_completes_despite_dead_spare_once_voters_have_quorum() {
         sleep(seconds(30)).await;
         assert!(record(&world).stopped.is_none());
         world.start(FRA).await.unwrap();
-        until("it has stopped", seconds(20), || record(&world).stopped.is_some()).await;
+        until("the workload has stopped", seconds(20), || record(&world).stopped.is_some()).await;
     });
 }
 
@@ -276,15 +281,15 @@ fn a_spare_has_the_images_and_the_secrets_of_containers() {
         let program = SimProgram::good("v1", Some(PORT)).contained(ContainerKind::Compose);
         let spec = WorkloadSpec { program, ..reached(&world, &[], Policy::AVAILABLE) };
         world.propose(defining(&world, api(), spec, None).await.unwrap()).await.unwrap();
-        until("it has spares", seconds(40), || shown(&world).would_step_in.len() == 2).await;
+        until("the workload has spares", seconds(40), || shown(&world).would_step_in.len() == 2).await;
         sleep(seconds(10)).await;
         let lost = places(&world)[0];
         world.crash(AMS);
         world.crash(lost);
-        until("a spare steps in", seconds(REPLACED_WITHIN + 3), || places(&world).len() == 1).await;
+        until("a spare takes over", seconds(REPLACED_WITHIN + 3), || places(&world).len() == 1).await;
         let stand_in = world.engines.all(&api())[0].epoch;
         world.start(AMS).await.unwrap();
-        until("the leader keeps it", seconds(40), || shown(&world).unfenced.len() == 1).await;
+        until("the leader keeps the spare", seconds(40), || shown(&world).unfenced.len() == 1).await;
         assert_eq!((world.engines.all(&api())[0].epoch, shown(&world).serving().count()), (stand_in, 1));
         assert_eq!(world.engines.unprepared_starts(), Vec::<String>::new());
     });

@@ -47,12 +47,12 @@ fn status_reports_dead_node_and_its_link_with_time_since_last_contact() {
         assert_eq!(status.severity, Severity::Failing);
         let silent = problem(&status, "NODE_SILENT", "node db");
         let age = silence_seconds(&status, silent);
-        assert!((290..=306).contains(&age), "it was heard last {age} s ago");
+        assert!((290..=306).contains(&age), "the node was last seen {age} s ago");
         let check = "On db, check whether the node is running: postroad status";
         assert!(silent.hint.contains(check) && silent.hint.contains("postroad node remove db"));
         let link = problem(&status, "LINK_DOWN", "link sql");
         assert!(link.message.contains("db is not reporting"), "{}", link.message);
-        assert!(silence_seconds(&status, link) >= 290, "as long as its node");
+        assert!(silence_seconds(&status, link) >= 290, "the link should be down for as long as its node");
         let silence = status.nodes.iter().find(|node| node.name.as_str() == "db").and_then(|node| node.heard_ms);
         assert!(silence.is_some_and(|ms| ms >= 290_000), "{silence:?}");
 
@@ -95,7 +95,7 @@ fn a_plain_node_counts_the_relays_that_it_reaches_itself() {
         tokio::time::sleep(seconds(20)).await;
         let web = fleet.status(fleet.web);
         assert_eq!((web.relays.ready, web.relays.unreachable), (2, 1));
-        assert_eq!(fleet.fleet_status().relays.ready, 3, "one of several observers makes no relay unreachable");
+        assert_eq!(fleet.fleet_status().relays.ready, 3, "one observer cannot mark a relay unreachable");
     });
 }
 
@@ -186,7 +186,7 @@ fn relay_reports_failed_renewal_and_renews_automatically_without_closing_flows()
 
         let session = fleet.session(fleet.web, fra).generation;
         fleet.start(AMS).await;
-        until_slowly("it is renewed", seconds(120), || warning(&fleet).is_none()).await;
+        until_slowly("the certificate is renewed", seconds(120), || warning(&fleet).is_none()).await;
         assert!(fleet.status(fra).renewals.certificate_expires > before.renewals.certificate_expires);
         assert_eq!(fleet.session(fleet.web, fra).generation, session);
         flow.echo().await;

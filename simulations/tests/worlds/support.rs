@@ -82,7 +82,7 @@ pub(crate) enum End {
 pub(crate) async fn until(what: &str, limit: Duration, mut is: impl FnMut() -> bool) -> Duration {
     let began = Instant::now();
     while !is() {
-        assert!(began.elapsed() < limit, "not within {limit:?}: {what}");
+        assert!(began.elapsed() < limit, "timed out after {limit:?}: {what}");
         tokio::time::sleep(Duration::from_millis(10)).await;
     }
     began.elapsed()
@@ -92,7 +92,7 @@ pub(crate) async fn until(what: &str, limit: Duration, mut is: impl FnMut() -> b
 pub(crate) async fn until_slowly(what: &str, limit: Duration, mut is: impl FnMut() -> bool) -> Duration {
     let began = Instant::now();
     while !is() {
-        assert!(began.elapsed() < limit, "not within {limit:?}: {what}");
+        assert!(began.elapsed() < limit, "timed out after {limit:?}: {what}");
         tokio::time::sleep(ms(250)).await;
     }
     began.elapsed()
@@ -105,7 +105,7 @@ pub(crate) fn cases(few: usize, all: usize) -> usize {
 
 /// Awaits `work`, and panics if it takes longer than `limit` in virtual time.
 pub(crate) async fn within<T>(what: &str, limit: Duration, work: impl Future<Output = T>) -> T {
-    tokio::time::timeout(limit, work).await.unwrap_or_else(|_| panic!("not within {limit:?}: {what}"))
+    tokio::time::timeout(limit, work).await.unwrap_or_else(|_| panic!("timed out after {limit:?}: {what}"))
 }
 
 pub(crate) const fn seconds(seconds: u64) -> Duration {
@@ -204,7 +204,7 @@ impl Fleet {
     /// The host of the relay that carries the newest flow.
     pub(crate) fn current_relay(&self) -> usize {
         let relay = self.circuit().and_then(|circuit| circuit.relay).expect("a relay carries the circuit");
-        self.relays.iter().copied().find(|index| self.id(*index) == relay).expect("it is one of the fleet")
+        self.relays.iter().copied().find(|index| self.id(*index) == relay).expect("the relay is in the fleet")
     }
 
     /// Whether a host's session with a relay is established.
@@ -216,8 +216,8 @@ impl Fleet {
     /// The session of a host with a relay.
     pub(crate) fn session(&self, node: usize, relay: usize) -> Arc<Session> {
         let path = format!("node/sessions/relay-{}", self.id(relay).0);
-        let handle = self.node(node).registry().find::<Session, ()>(&path).expect("the session's actor is there");
-        handle.published().expect("it has a state").0
+        let handle = self.node(node).registry().find::<Session, ()>(&path).expect("the session actor exists");
+        handle.published().expect("the actor has published its state").0
     }
 
     /// The relay service of a host.
@@ -472,7 +472,7 @@ pub(crate) async fn half_close(mut flow: Flow, near_first: bool) {
         shut(&mut *flow.far.write).await;
     };
     let ((), got) = tokio::join!(response, receive(&mut *flow.near.read, 4, 0, 1 << 20));
-    assert_eq!(got, Ok(()), "the other direction is whole");
+    assert_eq!(got, Ok(()), "the other direction should be intact");
     assert_eq!(within("end of file", seconds(1), ended(&mut *flow.near.read)).await, End::File);
 }
 
@@ -481,7 +481,7 @@ pub(crate) async fn ended(read: &mut dyn TcpRead) -> End {
     let mut buffer = [0; 64];
     match read_some(read, &mut buffer).await {
         Ok(0) => End::File,
-        Ok(more) => panic!("{more} bytes came that nobody sent"),
+        Ok(more) => panic!("received {more} unexpected bytes"),
         Err(error) => {
             assert_eq!(error.kind(), io::ErrorKind::ConnectionReset);
             End::Reset

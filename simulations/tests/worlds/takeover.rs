@@ -18,7 +18,7 @@ use crate::{
 async fn add(world: &World, spec: WorkloadSpec) -> usize {
     let first = world.index_of(spec.on[0]).unwrap();
     change(world, WorkloadAction::Put { name: api(), spec: Box::new(spec), changed: None }).await;
-    until("it runs on its first node", seconds(20), || runs_on(world, first)).await;
+    until("the workload runs on its first node", seconds(20), || runs_on(world, first)).await;
     tokio::time::sleep(seconds(15)).await;
     first
 }
@@ -41,7 +41,7 @@ fn existing_lease_promises_hold_after_failover_time_is_shortened() {
             change(&world, WorkloadAction::Put { name: api(), spec: Box::new(fast), changed }).await;
             tokio::time::sleep(Duration::from_millis(after)).await;
             cut(&world, WEB, &[AMS, FRA, PAR, DB], true);
-            let took = until("another node runs it", seconds(60), || runs_on(&world, DB)).await;
+            let took = until("another node runs the workload", seconds(60), || runs_on(&world, DB)).await;
             println!("cut off {after} ms after the change: {took:?}");
             assert_eq!(world.replicas.doubles(), Vec::<String>::new());
         }
@@ -61,7 +61,7 @@ fn losing_leader_with_replica_does_not_slow_failover() {
             let on = if with_leader { [leader, third] } else { [other, third] };
             let holder = add(&world, spec(&world, &on, "one")).await;
             world.crash(holder);
-            took.push(until("another node runs it", seconds(20), || runs_on(&world, third)).await);
+            took.push(until("another node runs the workload", seconds(20), || runs_on(&world, third)).await);
             assert_eq!(world.replicas.doubles(), Vec::<String>::new());
         }
         println!("the replica alone: {:?}, with the leader: {:?}", took[0], took[1]);
@@ -80,7 +80,7 @@ fn only_eligible_node_restarts_replica_after_partition_heals() {
         tokio::time::sleep(Duration::from_mins(1)).await;
         assert_eq!(world.replicas.places(&api()), []);
         cut(&world, WEB, &[AMS, FRA, PAR, DB], false);
-        println!("back after {:?}", until("it runs again", seconds(30), || runs_on(&world, WEB)).await);
+        println!("back after {:?}", until("the workload runs again", seconds(30), || runs_on(&world, WEB)).await);
     });
 }
 
@@ -99,8 +99,8 @@ fn workload_does_not_fail_back_to_flapping_node() {
             tokio::time::sleep(seconds(40)).await;
             assert!(runs_on(&world, DB));
         }
-        assert_eq!(world.replicas.started(), 2, "it has moved once in 10 minutes");
-        let took = until("it returns", Duration::from_mins(40), || runs_on(&world, WEB)).await;
+        assert_eq!(world.replicas.started(), 2, "expected only one move in 10 minutes");
+        let took = until("the workload fails back", Duration::from_mins(40), || runs_on(&world, WEB)).await;
         println!("back after {took:?}");
         assert!(took > seconds(15), "{took:?}");
         assert_eq!(world.replicas.doubles(), Vec::<String>::new());

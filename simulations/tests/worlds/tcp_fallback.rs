@@ -38,15 +38,15 @@ fn flows_fall_back_to_tcp_while_udp_is_blocked() {
         let steady = flow.busy(seconds(60)).await;
         let problems = fleet.status(web).problems;
         assert!(problems.iter().any(|problem| problem.code == "UDP_BLOCKED"), "{problems:?}");
-        assert!(steady < ms(100), "asking for UDP costs nothing: {steady:?}");
+        assert!(steady < ms(100), "probing UDP must not slow the flow: {steady:?}");
 
         let relay = fleet.current_relay();
         fleet.crash(relay);
         let crashed = flow.busy(seconds(5)).await;
-        assert!(crashed < ms(30), "the reset of its connection tells sooner than a silence: {crashed:?}");
+        assert!(crashed < ms(30), "a TCP reset should be detected before the timeout: {crashed:?}");
         fleet.open().await.echo().await;
         fleet.start(relay).await;
-        until("it is reached over TCP again", seconds(20), || over_tcp(&fleet, web) == 3).await;
+        until("the relay is reached over TCP again", seconds(20), || over_tcp(&fleet, web) == 3).await;
 
         block_udp(&fleet.world, web, false);
         let returned = flow.busy(seconds(40)).await;
@@ -118,10 +118,10 @@ fn node_without_links_detects_outbound_udp_block() {
             let before = fleet.session(node, AMS).generation;
             let blocked = PathCondition { udp_blocked: true, ..PathCondition::default() };
             fleet.world.fabric.set(fleet.world.hosts[node].host, fleet.world.hosts[AMS].host, blocked);
-            let took = until("its packets travel over TCP", seconds(3), || over_tcp(&fleet, node) == 1).await;
+            let took = until("the node uses TCP", seconds(3), || over_tcp(&fleet, node) == 1).await;
             println!("TCP after {took:?}");
             tokio::time::sleep(seconds(5)).await;
-            assert_eq!(fleet.session(node, AMS).generation, before, "the session has lasted");
+            assert_eq!(fleet.session(node, AMS).generation, before, "the session should not have reconnected");
         });
     }
 }
@@ -133,7 +133,7 @@ fn failover_from_unresponsive_relay_works_over_tcp() {
         let mut fleet = Fleet::new(201, PathCondition::default(), 2).await;
         let web = fleet.web;
         block_udp(&fleet.world, web, true);
-        until("everything travels over TCP", seconds(20), || over_tcp(&fleet, web) == 3).await;
+        until("all traffic uses TCP", seconds(20), || over_tcp(&fleet, web) == 3).await;
         fleet.settled().await;
         let mut flow = fleet.open().await;
         flow.busy(seconds(1)).await;
@@ -159,7 +159,7 @@ fn a_host_without_udp_joins() {
         println!("joined within {:?}", began.elapsed());
         assert!(began.elapsed() < seconds(8));
         let has_session = || {
-            let node = world.hosts[web].node.as_ref().expect("it runs");
+            let node = world.hosts[web].node.as_ref().expect("the node is running");
             !node.relays().sessions().is_empty()
         };
         let took = until("a session over TCP", seconds(5), has_session).await;

@@ -66,7 +66,7 @@ fn followed(seed: u64) -> [Vec<SpanSummary>; 2] {
         in_context(context, fleet.world.propose(Action::RelayDrain { relay: fleet.id(relay), draining: true }))
             .await
             .unwrap();
-        until("the consumer knows of it", seconds(10), || {
+        until("the consumer is notified of the drain", seconds(10), || {
             fleet.node(fleet.web).relays().is_draining(fleet.id(relay))
                 && fleet.has(draining, "fra", "node/relay", "policy")
         })
@@ -76,7 +76,7 @@ fn followed(seed: u64) -> [Vec<SpanSummary>; 2] {
         tokio::time::sleep(seconds(5)).await;
         let ended = [making, draining].map(|trace| fleet.steps(trace));
         tokio::time::sleep(seconds(120)).await;
-        assert_eq!(ended, [making, draining].map(|trace| fleet.steps(trace)), "nothing continues for ever");
+        assert_eq!(ended, [making, draining].map(|trace| fleet.steps(trace)), "finished traces must not grow");
         let now = fleet.node(AMS).context().clock.now();
         assert!(now.0 > 0);
         results.lock().unwrap().extend(ended);

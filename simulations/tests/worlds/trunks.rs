@@ -63,7 +63,7 @@ async fn fetch(network: &SimNetwork, link: SocketAddr, request: u8) -> Duration 
     let TcpStream { mut read, mut write, .. } = network.tcp_connect(link).await.unwrap();
     poll_fn(|context| write.poll_write(context, &[IoSlice::new(&[request])])).await.unwrap();
     assert_eq!(within("the response", seconds(10), receive(&mut *read, 7, offset, bytes)).await, Ok(()));
-    assert_eq!(within("its end", seconds(10), ended(&mut *read)).await, End::File);
+    assert_eq!(within("end of file", seconds(10), ended(&mut *read)).await, End::File);
     began.elapsed()
 }
 
@@ -121,7 +121,7 @@ fn lanes(fleet: &Fleet) -> Lanes {
 async fn busy_trunk(fleet: &Fleet) -> usize {
     until("a trunk is open", seconds(5), || lanes(fleet).open > 0).await;
     let before = lanes(fleet).sent_bytes;
-    until("it carries answers", seconds(5), || lanes(fleet).sent_bytes > before).await;
+    until("the trunk carries responses", seconds(5), || lanes(fleet).sent_bytes > before).await;
     let name = lanes(fleet).paths.remove(0).relay;
     fleet.world.hosts.iter().position(|host| host.name.as_str() == name).unwrap()
 }
@@ -153,7 +153,7 @@ fn short_flows_share_trunk_that_closes_when_idle() {
         until("no lane is left", seconds(3), || !fleet.node(fleet.db).relays().flows.has_lanes()).await;
         let Lanes { sent_bytes, ended, .. } = lanes(&fleet);
         assert!(sent_bytes > bytes * 3 / 4, "{sent_bytes} of {bytes}");
-        assert!(ended.values().sum::<u64>() <= 2, "one for each circuit: {ended:?}");
+        assert!(ended.values().sum::<u64>() <= 2, "expected at most one trunk per circuit: {ended:?}");
 
         let after = cost_at_rest(&fleet).await;
         assert!(after.iter().zip(before).all(|(after, before)| *after <= before * 11 / 10), "{before:?}, {after:?}");
@@ -234,7 +234,7 @@ fn busy_keepalive_connections_share_replacement_trunk() {
         fleet.world.propose(Action::RelayDrain { relay: fleet.id(relay), draining: true }).await.unwrap();
         until("the trunk ends", seconds(2), || lanes(&fleet).ended.contains_key("draining")).await;
         sleep(ms(1_500)).await;
-        assert!((1..=2).contains(&lanes(&fleet).open), "one for each circuit: {:?}", lanes(&fleet));
+        assert!((1..=2).contains(&lanes(&fleet).open), "expected one trunk per circuit: {:?}", lanes(&fleet));
         fleet.world.propose(Action::RelayDrain { relay: fleet.id(relay), draining: false }).await.unwrap();
         for end in [fleet.db, fleet.web] {
             assert_eq!(fleet.world.reload(end).await.unwrap().reset, 0);
@@ -285,7 +285,7 @@ fn paused_reader_applies_backpressure_without_blocking_other_flows() {
         assert!(slowest <= ms(100), "{slowest:?}");
 
         until("the trunk ends", seconds(3), || lanes(&fleet).open == 0).await;
-        assert_eq!(within("all arrives", seconds(5), receive(&mut *near.read, 5, 0, waiting)).await, Ok(()));
+        assert_eq!(within("all data arrives", seconds(5), receive(&mut *near.read, 5, 0, waiting)).await, Ok(()));
         assert_eq!(within("end of file", seconds(1), ended(&mut *near.read)).await, End::File);
     });
 }
@@ -319,10 +319,10 @@ fn small_and_large_writes_stay_ordered_across_stream_and_lane() {
                     bytes as u64
                 });
             }
-            let bytes: u64 = within("all arrives", seconds(30), flows.join_all()).await.into_iter().sum();
+            let bytes: u64 = within("all data arrives", seconds(30), flows.join_all()).await.into_iter().sum();
             let Lanes { sent_bytes, open, ended, .. } = lanes(&fleet);
             assert!((bytes / 2..bytes).contains(&sent_bytes), "{sent_bytes} of {bytes}");
-            assert_eq!(open as u64 + ended.values().sum::<u64>(), 1, "no flow has had a lane of its own: {ended:?}");
+            assert_eq!(open as u64 + ended.values().sum::<u64>(), 1, "no flow should get its own lane: {ended:?}");
         });
     }
 }

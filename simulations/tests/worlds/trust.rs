@@ -38,7 +38,7 @@ fn a_token_admits_exactly_one_host() {
         let token = fleet.world.token(Role::Node, Duration::from_hours(1)).await.unwrap();
         let first = fleet.world.enrolment(hosts[0], token.clone()).unwrap();
         let second = fleet.world.enrolment(hosts[1], token.clone()).unwrap();
-        let (first, second) = within("both are answered", seconds(20), async { tokio::join!(first, second) }).await;
+        let (first, second) = within("both joins complete", seconds(20), async { tokio::join!(first, second) }).await;
         let (winner, loser) = if first.is_ok() { (first, second) } else { (second, first) };
         assert!(winner.is_ok());
         assert_eq!(code(loser), "TOKEN_USED");
@@ -55,7 +55,7 @@ fn a_token_admits_exactly_one_host() {
         let never = fleet.world.enrolment(hosts[2], unknown.unwrap()).unwrap();
         assert_eq!(code(never.await), "TOKEN_UNKNOWN");
         let nodes = fleet.node(AMS).control().consensus.as_ref().unwrap().state().nodes.len();
-        assert_eq!(nodes, 4, "ams, web, db and one more");
+        assert_eq!(nodes, 4, "expected ams, web, db and one new node");
         fleet.world.join(hosts[2]).await.unwrap();
     });
 }
@@ -78,11 +78,14 @@ fn rejects_relay_of_another_cluster() {
         fleet.world.fabric.name("fra", fleet.world.hosts[attacker].host);
         within("the flow continues", seconds(2), flow.echo()).await;
         let end = |fleet: &Fleet| fleet.session(fleet.web, fra).last_error.clone().unwrap_or_default();
-        until("the dial is refused", seconds(20), || end(&fleet).contains("another cluster")).await;
+        until("the connection is rejected", seconds(20), || end(&fleet).contains("another cluster")).await;
         flow.busy(seconds(5)).await;
         assert!(!fleet.session_is_up(fleet.web, fra));
         let service = fleet.service(attacker);
-        assert!(service.sessions.keys().all(|node| *node == NodeId(1)), "only its own node has a session there");
+        assert!(
+            service.sessions.keys().all(|node| *node == NodeId(1)),
+            "only the foreign relay's own node may have a session"
+        );
         assert_eq!(fleet.current_relay(), AMS);
 
         let sessions = fleet.service(AMS).sessions.clone();
@@ -108,11 +111,11 @@ fn a_control_node_has_no_rights_before_its_promotion() {
         tokio::time::sleep(seconds(20)).await;
         let node = fleet.node(attacker);
         let me = fleet.id(attacker);
-        assert!(node.control().group().is_none(), "it received the log");
+        assert!(node.control().group().is_none(), "the node must not receive the log");
         let expect = ExpectedPeer { node: Some(fleet.id(AMS)), role: Role::Control };
         let address = (fleet.world.hosts[AMS].host.ip(), PORT).into();
         let control = node.context().outbound.connect(address, Protocol::Control, expect, transport::control()).await;
-        let control = control.expect("any node may ask a control node for its own");
+        let control = control.expect("any node may connect to a control node");
         let command = |action| {
             let at = postroad_simulations::clock::WORLD_BEGINS;
             let command = postroad_cluster::command::Command { at, proposer: me, expected: None, action };
@@ -168,9 +171,9 @@ fn nodes_reject_relay_whose_key_differs_from_known_key() {
             assert!(!session.up, "{session:?}");
             session.last_error
         };
-        until("it has dialled the relay", seconds(20), || refused().is_some()).await;
+        until("the node has dialled the relay", seconds(20), || refused().is_some()).await;
         assert!(refused().unwrap().contains("shows another key"), "{:?}", refused());
-        until("others are reached", seconds(20), || fleet.session_is_up(par, AMS)).await;
+        until("other relays are reachable", seconds(20), || fleet.session_is_up(par, AMS)).await;
     });
 }
 
@@ -184,7 +187,7 @@ fn certificate_for_another_key_grants_no_access() {
         let minted = mint(&fleet, fleet.web, &[Role::Control, Role::Relay, Role::Node, Role::Operator]);
         assert!(
             !minted.peer_identity().roles.contains(&Role::Control),
-            "only a control node's own key gives that role"
+            "the control role requires the control node's own key"
         );
         fra.credentials.identity.replace(minted);
 
@@ -214,11 +217,11 @@ fn certificate_is_valid_only_for_its_roles() {
             let outbound = &fleet.node(index).context().outbound;
             let expect = ExpectedPeer { node: None, role: Role::Control };
             let posing = outbound.connect(address(fra), Protocol::Control, expect, transport::control()).await;
-            assert!(posing.is_err(), "a relay speaks no control protocol");
+            assert!(posing.is_err(), "a relay must reject the control protocol");
 
             let expect = ExpectedPeer { node: Some(fleet.id(AMS)), role: Role::Control };
             let control = outbound.connect(address(AMS), Protocol::Control, expect, transport::control()).await;
-            let control = control.expect("any node may ask a control node for its own");
+            let control = control.expect("any node may connect to a control node");
             let raft = ControlRequest::Raft { message: vec![1, 2, 3] };
             let api = ControlRequest::Api { method: "GET".into(), path: "/api/status".into(), body: Vec::new() };
             let command = postroad_cluster::command::Command {

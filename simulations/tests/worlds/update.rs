@@ -133,7 +133,7 @@ impl Updated {
     async fn drive(&mut self, what: &str, limit: Duration, mut is: impl FnMut(&Self) -> bool) {
         let began = Instant::now();
         while !is(self) {
-            assert!(began.elapsed() < limit, "not within {limit:?}: {what}: {:#?}", self.run());
+            assert!(began.elapsed() < limit, "timed out after {limit:?}: {what}: {:#?}", self.run());
             self.replaced.extend(self.world.supervise().await);
             sleep(ms(50)).await;
         }
@@ -142,7 +142,7 @@ impl Updated {
     async fn ends(&mut self, state: RunState) {
         self.drive("the run ends", seconds(120), |fleet| !fleet.run().is_active()).await;
         assert_eq!(self.run().state, state, "{:#?}", self.run());
-        assert!(self.state().nodes.values().all(|node| node.drain.is_none()), "a drain is left");
+        assert!(self.state().nodes.values().all(|node| node.drain.is_none()), "a node is still draining");
     }
 }
 
@@ -162,7 +162,10 @@ fn fleets_of_every_shape_are_updated_in_order_and_keep_their_flows() {
                 let state = fleet.state();
                 let leads = fleet.world.leader();
                 for index in fleet.world.supervise().await {
-                    assert!(controls == 1 || leads != Some(index), "{shape}: host {index} was replaced while it led");
+                    assert!(
+                        controls == 1 || leads != Some(index),
+                        "{shape}: host {index} was replaced while it was the leader"
+                    );
                     drained.extend(state.nodes[&fleet.world.hosts[index].id.unwrap()].drain.map(|_| index));
                     fleet.replaced.push(index);
                 }
@@ -327,7 +330,10 @@ fn an_absent_node_is_skipped_and_offered_the_update_when_it_is_back() {
         let version = fleet.state().version;
         sleep(seconds(15)).await;
         // The coordinator is notified of each log entry.
-        assert!(before > 0 && turns(&fleet) - before <= fleet.state().version.0 - version.0, "something ticks");
+        assert!(
+            before > 0 && turns(&fleet) - before <= fleet.state().version.0 - version.0,
+            "the coordinator should be idle"
+        );
     });
 }
 
@@ -348,7 +354,7 @@ fn archive_download_from_draining_control_node_resumes_after_its_restart() {
         }
         fleet.world.kill_worker(0);
         sleep(seconds(2)).await;
-        assert!(fleet.releases(fra).received_bytes() < bytes, "the fetch was not cut");
+        assert!(fleet.releases(fra).received_bytes() < bytes, "the fetch was not interrupted");
         fleet.world.take_over(0).await.unwrap();
         fleet.drive("fra is done", seconds(60), |fleet| fleet.step(fra).0 == Phase::Done).await;
         assert_eq!(fleet.releases(fra).received_bytes(), bytes);
@@ -363,7 +369,7 @@ fn update_survives_leader_crash_in_every_phase() {
             let mut fleet = Updated::new(phase as u64, 3, 1).await;
             let fra = 3;
             fleet.start().await;
-            fleet.drive("fra is in the phase", seconds(20), |fleet| fleet.step(fra).0 == phase).await;
+            fleet.drive("fra reaches the phase", seconds(20), |fleet| fleet.step(fra).0 == phase).await;
             let leader = fleet.world.leader().unwrap();
             fleet.world.crash(leader);
             let is_held = |fleet: &Updated| fleet.run().nodes.iter().any(|node| node.note.contains("majority"));

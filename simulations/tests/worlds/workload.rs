@@ -126,7 +126,7 @@ pub(crate) async fn running(seed: u64) -> World {
     change(&world, WorkloadAction::Put { name: api(), spec, changed: None }).await;
     moved(&world, WEB, seconds(10)).await;
     // The workload starts on the preferred node. After that, any node may take it over.
-    until("the others may take it over", seconds(10), || record(&world).lease.wanted == Wanted::Running).await;
+    until("failover is enabled", seconds(10), || record(&world).lease.wanted == Wanted::Running).await;
     tokio::time::sleep(seconds(2)).await;
     world
 }
@@ -149,11 +149,11 @@ fn av50_replica_fails_over_while_all_control_nodes_are_down() {
         assert_eq!(place(&world), Some(host(WEB)), "a replica needs no control node");
         world.crash(WEB);
         let took = moved(&world, DB, MOVED_WITHIN).await;
-        assert!(took > seconds(5), "the promises to the dead node have to end first: {took:?}");
+        assert!(took > seconds(5), "the dead node's promises must expire first: {took:?}");
         world.start(WEB).await.unwrap();
         world.start(AMS).await.unwrap();
         tokio::time::sleep(seconds(30)).await;
-        assert_eq!(place(&world), Some(host(DB)), "what runs stays where it is");
+        assert_eq!(place(&world), Some(host(DB)), "a running replica should not move");
         assert_eq!((world.replicas.started(), world.replicas.doubles()), (2, vec![]));
     });
 }
@@ -166,7 +166,7 @@ fn av51_a_cut_off_node_stops_its_replica_first() {
     run(|| async {
         let world = running(51).await;
         cut(&world, WEB, &[AMS, FRA, PAR, DB], true);
-        let ended = until("its replica stops", seconds(7), || place(&world).is_none()).await;
+        let ended = until("the replica stops", seconds(7), || place(&world).is_none()).await;
         let took = ended + moved(&world, DB, MOVED_WITHIN).await;
         assert!((seconds(7)..=seconds(9)).contains(&took), "{took:?}");
         cut(&world, WEB, &[AMS, FRA, PAR, DB], false);
@@ -185,8 +185,8 @@ fn node_stops_replica_when_voter_responses_are_lost() {
             let lost = PathCondition { cut: true, ..PathCondition::default() };
             world.fabric.set(host(relay), host(WEB), lost);
         }
-        let took = until("its replica stops", seconds(8), || place(&world).is_none()).await;
-        assert!(took > seconds(2), "a short silence ends nothing: {took:?}");
+        let took = until("the replica stops", seconds(8), || place(&world).is_none()).await;
+        assert!(took > seconds(2), "a brief outage must not end the lease: {took:?}");
         moved(&world, DB, seconds(20)).await;
         assert_eq!(world.replicas.doubles(), Vec::<String>::new());
     });
@@ -199,7 +199,7 @@ fn a_drained_node_hands_its_replica_over() {
     run(|| async {
         let mut world = running(56).await;
         drain(&world, WEB, true).await;
-        until("its replica stops", seconds(5), || place(&world) != Some(host(WEB))).await;
+        until("the replica stops", seconds(5), || place(&world) != Some(host(WEB))).await;
         println!("no replica ran for {:?}", moved(&world, DB, seconds(3)).await);
 
         order(&world, ReplicaOrder::Restart).await;
@@ -228,7 +228,7 @@ fn replica_restarts_when_relays_return() {
         for relay in [AMS, FRA, PAR] {
             world.crash(relay);
         }
-        until("its replica stops", seconds(8), || place(&world).is_none()).await;
+        until("the replica stops", seconds(8), || place(&world).is_none()).await;
         tokio::time::sleep(Duration::from_mins(5)).await;
         assert_eq!(place(&world), None);
         for relay in [AMS, FRA, PAR] {
@@ -280,20 +280,20 @@ fn av60_a_stopped_workload_runs_nowhere_and_starts_where_it_ran() {
         has_grown(&world);
         order(&world, ReplicaOrder::MoveTo(world.hosts[DB].id.unwrap())).await;
         let took = moved(&world, DB, seconds(5)).await;
-        assert!(took < seconds(3), "nobody waits for promises that were given back: {took:?}");
+        assert!(took < seconds(3), "released promises must not delay the move: {took:?}");
         has_grown(&world);
 
         let before = world.replicas.started();
         order(&world, ReplicaOrder::Restart).await;
         until("a new replica", seconds(5), || world.replicas.started() > before && place(&world).is_some()).await;
-        assert_eq!(place(&world), Some(host(DB)), "it restarts where it was");
+        assert_eq!(place(&world), Some(host(DB)), "the replica should restart on the same node");
         has_grown(&world);
 
         order(&world, ReplicaOrder::Stop).await;
-        until("the proof that it has stopped", seconds(30), || record(&world).stopped.is_some()).await;
+        until("the stop is confirmed", seconds(30), || record(&world).stopped.is_some()).await;
         assert_eq!(place(&world), None);
         tokio::time::sleep(seconds(30)).await;
-        assert_eq!(place(&world), None, "no node starts it automatically");
+        assert_eq!(place(&world), None, "a stopped workload must stay stopped");
 
         order(&world, ReplicaOrder::Start).await;
         moved(&world, DB, seconds(5)).await;
@@ -335,7 +335,7 @@ fn a_drained_relay_is_replaced_as_a_voter() {
         assert_eq!(votes().len(), 3, "after {took:?}");
         world.propose(Action::NodeRemove { node: fra }).await.unwrap();
         tokio::time::sleep(seconds(30)).await;
-        assert_eq!((place(&world), world.replicas.started()), (Some(host(WEB)), 1), "the replica noticed nothing");
+        assert_eq!((place(&world), world.replicas.started()), (Some(host(WEB)), 1), "the replica should be unaffected");
     });
 }
 
@@ -388,14 +388,17 @@ fn connections_reach_the_replica_wherever_it_runs() {
         answer(&world, DB);
         tokio::time::sleep(seconds(5)).await;
         for from in [AMS, WEB] {
-            let (_, answered) = within("a response", seconds(1), connect(&world, from)).await.expect("it is served");
+            let (_, answered) =
+                within("a response", seconds(1), connect(&world, from)).await.expect("the connection should be served");
             assert_eq!(answered, WEB, "from {from}");
         }
 
         let (mut old, _) = connect(&world, AMS).await.unwrap();
         world.crash(WEB);
         let began = Instant::now();
-        let (mut next, answered) = within("a response", seconds(14), connect(&world, AMS)).await.expect("it waited");
+        let (mut next, answered) = within("a response", seconds(14), connect(&world, AMS))
+            .await
+            .expect("the connection should wait for the replica");
         println!("served again after {:?}", began.elapsed());
         assert_eq!(answered, DB);
         assert_eq!(within("the old connection ends", seconds(1), next_byte(&mut old)).await, None);
@@ -403,8 +406,9 @@ fn connections_reach_the_replica_wherever_it_runs() {
         world.start(WEB).await.unwrap();
         answer(&world, WEB);
         tokio::time::sleep(seconds(20)).await;
-        let (_, answered) = within("a response", seconds(2), connect(&world, WEB)).await.expect("it is served");
-        assert_eq!(answered, DB, "a candidate that does not run it reaches it too");
+        let (_, answered) =
+            within("a response", seconds(2), connect(&world, WEB)).await.expect("the connection should be served");
+        assert_eq!(answered, DB, "an idle candidate should also reach the replica");
         world.crash(DB);
         let ends = within("a connection to the lost node ends", seconds(25), next_byte(&mut next)).await;
         assert_eq!(ends, None);
@@ -467,7 +471,7 @@ fn two_replicas_never_run() {
                     world.start(index).await.unwrap();
                 }
             }
-            until("a leader", seconds(60), || world.leader().is_some()).await;
+            until("a leader is elected", seconds(60), || world.leader().is_some()).await;
             order(&world, ReplicaOrder::Start).await;
             until("a replica", seconds(60), || place(&world).is_some()).await;
             tokio::time::sleep(seconds(60)).await;

@@ -176,8 +176,11 @@ mod tests {
              --name fra-1 --advertise fra-1.example.com:9443 --run"
         );
         let open = types::TokenCreate { role: Role::Node, name: None, advertise: None, run: false, ..wanted };
-        assert!(command(&open, &token).ends_with("--fingerprint 00ff"), "nothing is left to be filled in");
+        assert!(command(&open, &token).ends_with("--fingerprint 00ff"), "the command should have no placeholders");
         let bracketed = types::Token { seeds: vec!["[2001:db8::1]:9443".into()], ..token };
-        assert!(command(&open, &bracketed).contains(" --seed '[2001:db8::1]:9443' "), "a shell reads a pattern there");
+        assert!(
+            command(&open, &bracketed).contains(" --seed '[2001:db8::1]:9443' "),
+            "brackets must be quoted for the shell"
+        );
     }
 }

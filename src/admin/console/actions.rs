@@ -326,7 +326,7 @@ mod tests {
         let good = "do=drain&what=fra&reason=new+disk";
         assert_eq!(actions.wanted(&form(good, "x")).unwrap_err().code, "TOKEN_WRONG");
         let token = actions.make_token(&"ann".parse().unwrap(), Role::Act).unwrap();
-        assert!(!fs::read_to_string(&actions.tokens).unwrap().contains(&token), "only its hash is kept");
+        assert!(!fs::read_to_string(&actions.tokens).unwrap().contains(&token), "only the hash should be stored");
         let wanted = actions.wanted(&form(good, &token)).unwrap();
         assert_eq!((wanted.action.path().as_str(), wanted.by.as_str()), ("/api/relays/fra/drain", "ann"));
         let on = actions.wanted(&form("do=restart&what=node%2Fself&on=par&reason=stuck", &token)).unwrap().action;
@@ -342,7 +342,11 @@ mod tests {
         let text = fs::read_to_string(&actions.tokens).unwrap().replace(" act ", " read ");
         fs::write(&actions.tokens, text).unwrap();
         assert_eq!(actions.wanted(&form(good, &token)).unwrap_err().code, "TOKEN_WRONG");
-        assert_eq!(actions.authenticate(&token, Role::Read).unwrap().as_str(), "ann", "it still reads");
+        assert_eq!(
+            actions.authenticate(&token, Role::Read).unwrap().as_str(),
+            "ann",
+            "the token should still allow reads"
+        );
         fs::set_permissions(&actions.tokens, fs::Permissions::from_mode(0o644)).unwrap();
         assert_eq!(actions.wanted(&form(good, &token)).unwrap_err().code, "TOKENS_EXPOSED");
     }

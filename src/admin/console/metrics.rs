@@ -350,7 +350,7 @@ mod tests {
             );
             assert_eq!(kind == "counter", name.ends_with("_total"), "{name} is a {kind}");
             for unit in ["_ms", "_us", "_millis", "_kb", "_minutes", "_percent", "_count", "_gauge"] {
-                assert!(!name.contains(unit), "{name} is in no base unit");
+                assert!(!name.contains(unit), "{name} does not use a base unit");
             }
         }
         let figures = lines.iter().filter(|line| !line.starts_with('#'));

@@ -132,14 +132,14 @@ mod tests {
         let now = WallTime(1_000);
         let key = sessions.begin(&ann, now).unwrap();
         let later = sessions.begin(&"bob".parse().unwrap(), now.after(Duration::from_hours(1))).unwrap();
-        assert!(!fs::read_to_string(&sessions.0).unwrap().contains(&key), "only its hash is kept");
+        assert!(!fs::read_to_string(&sessions.0).unwrap().contains(&key), "only the hash should be stored");
         assert_eq!(sessions.user_of(&key, now), Some(ann));
         assert_eq!(sessions.user_of("", now), None);
         assert_eq!(sessions.user_of(&key, now.after(LIFETIME)), None);
         assert!(sessions.user_of(&later, now.after(LIFETIME)).is_some());
 
         fs::set_permissions(&sessions.0, fs::Permissions::from_mode(0o660)).unwrap();
-        assert_eq!(sessions.user_of(&key, now), None, "another user could have written it");
+        assert_eq!(sessions.user_of(&key, now), None, "a group-writable file must not be trusted");
         fs::set_permissions(&sessions.0, fs::Permissions::from_mode(0o600)).unwrap();
         sessions.end_all().unwrap();
         assert_eq!(sessions.user_of(&key, now), None);

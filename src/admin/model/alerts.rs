@@ -174,7 +174,7 @@ mod tests {
         ];
         let known = vec![alert("RELAY_UNREACHABLE", "relay fra", "fra is not reached", 1, false), stuck.clone()];
         let found = alerts(known.clone(), &cards, NodeId(1));
-        assert_eq!(found[..2], known, "its own are unchanged");
+        assert_eq!(found[..2], known, "the local node's alerts should be unchanged");
         let mut more = known.clone();
         more.insert(1, alert("SESSION_DOWN", "relay fra", "no session", 1, true));
         assert_eq!(alerts(more, &cards, NodeId(1)), found, "the missing session is a consequence");
@@ -197,7 +197,7 @@ mod tests {
             ("actor node/self on web", Some("web")),
             ("actor node/self on db", Some("db")),
         ];
-        assert_eq!(subjects, of_each, "people are notified of each, and of no consequence");
+        assert_eq!(subjects, of_each, "expected one alert per problem and none for consequences");
         let mut unreachable = cards;
         for card in &mut unreachable {
             card.heard.silence = Some("gone".to_owned());
@@ -205,7 +205,7 @@ mod tests {
         assert_eq!(
             alerts(known.clone(), &unreachable, NodeId(1)),
             known,
-            "the problems of an unreachable node may be over"
+            "an unreachable node's problems may be resolved"
         );
     }
 }

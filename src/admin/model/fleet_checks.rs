@@ -203,7 +203,7 @@ pub(crate) mod tests {
 
     fn messages(cards: &[NodeCard], relays: &Relays) -> Vec<(String, String)> {
         let found = lints(cards, relays, NOW, &|_| NOW);
-        assert!(found.iter().all(|problem| !problem.hint.is_empty()), "each has a hint");
+        assert!(found.iter().all(|problem| !problem.hint.is_empty()), "every problem should have a hint");
         found.into_iter().map(|problem| (problem.code, problem.message)).collect()
     }
 
@@ -224,7 +224,7 @@ pub(crate) mod tests {
         let mut unreachable = card("web", 1_500);
         unreachable.heard.stats.as_mut().unwrap().now = WallTime(0);
         unreachable.heard.silence = Some("no answer".to_owned());
-        assert_eq!(messages(&[unreachable], &Relays::default()), [], "its clock is unknown");
+        assert_eq!(messages(&[unreachable], &Relays::default()), [], "an unreachable node's clock is unknown");
     }
 
     #[test]
@@ -236,13 +236,13 @@ pub(crate) mod tests {
         assert_eq!((code.as_str(), what.as_str()), ("CLOCK_SKEW", "the clock of web is 5 s ahead of this node's"));
         let (_, what) = one(shows(-120_000));
         assert_eq!(what, "the clock of web is 2 min behind this node's");
-        assert_eq!(shows(900), [], "the round trip is no skew");
-        assert_eq!(changed(|vitals| vitals.now.0 -= 5_000), [], "nor is the age of its report");
+        assert_eq!(shows(900), [], "round-trip time is not clock skew");
+        assert_eq!(changed(|vitals| vitals.now.0 -= 5_000), [], "report age is not clock skew");
         let (_, what) = one(changed(|stats| {
             stats.now.0 += 5_000;
             stats.clock = None;
         }));
-        assert_eq!(what, "the clock of web is 5 s ahead of this node's", "as an older release reports it");
+        assert_eq!(what, "the clock of web is 5 s ahead of this node's", "reports from older releases should work too");
     }
 
     #[test]
@@ -270,7 +270,7 @@ pub(crate) mod tests {
             ("POLICY_LEASE_ENDING", "the policy lease of web expires in 50 min and was not renewed")
         );
         assert_eq!(ends(71, 61), []);
-        assert_eq!(ends(0, 50), [], "a lease of an hour that was just issued");
+        assert_eq!(ends(0, 50), [], "a fresh one-hour lease needs no warning");
     }
 
     #[test]
@@ -332,7 +332,7 @@ pub(crate) mod tests {
             (code.as_str(), what.as_str()),
             ("ONE_DOMAIN_CARRIES_ALL", "all 2 circuits go through one failure domain, on fra-1 and fra-2")
         );
-        assert_eq!(over(&[7, 9]), [], "they are spread");
+        assert_eq!(over(&[7, 9]), [], "the circuits span two domains");
         assert_eq!(over(&[7]), [], "one circuit cannot be spread");
     }
 }

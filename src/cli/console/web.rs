@@ -167,7 +167,7 @@ fn operator_name(login: &str) -> Name {
     let letters = login.chars().take(NAME_LETTERS_MAX);
     let name: String =
         letters.map(|letter| if letter.is_ascii_alphanumeric() { letter.to_ascii_lowercase() } else { '-' }).collect();
-    name.trim_matches('-').parse().unwrap_or_else(|_| "operator".parse().expect("this is a name"))
+    name.trim_matches('-').parse().unwrap_or_else(|_| "operator".parse().expect("valid name"))
 }
 
 #[cfg(test)]

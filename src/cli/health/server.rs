@@ -240,7 +240,7 @@ mod tests {
     fn after(before: &ServerSpec, flags: &str) -> ServerSpec {
         let line = format!("server set web-1 {flags}");
         let Verb::Set { server, flags } = Line::parse_from(line.split_whitespace()).command.verb else {
-            panic!("{line} is no change");
+            panic!("{line} is not a change");
         };
         server::change(&server, before, &flags).unwrap()
     }

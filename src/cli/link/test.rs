@@ -192,7 +192,7 @@ mod tests {
         let bars: Vec<char> = lines[0].chars().collect();
         assert_eq!(bars.len(), 80);
         assert!(bars[..20].iter().all(|bar| *bar == '▁'), "{}", lines[0]);
-        assert_eq!(bars[20], '▆', "60 times as long is five doublings");
+        assert_eq!(bars[20], '▆', "a factor of 60 is five doublings");
         assert_eq!(lines[1].find('^'), Some(20));
         assert!(bars[30..].iter().all(|bar| *bar == '▁'));
         assert!(chart(&death(Vec::new())).is_empty());

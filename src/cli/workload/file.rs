@@ -268,7 +268,7 @@ mod tests {
 
     /// Returns arguments that set an option to a non-default value.
     fn example(field: &Entry) -> Vec<Argument> {
-        let Key { kind, example, read, .. } = field.key.expect("a file can say all that flags say");
+        let Key { kind, example, read, .. } = field.key.expect("every flag has a file key");
         let values = match kind {
             _ if field.kind == Kind::Switch => return vec![Argument { flag: field.flag, value: None }],
             KeyKind::Boolean => vec![if example == "true" { "on" } else { "off" }.to_owned()],

@@ -16,7 +16,7 @@ use postroad_core::collect::{Collect as _, StableSort as _};
 
 use super::{Adding, Argument, Field, Given, Kind, Removal, Show, check_name, set_given};
 
-const _: () = assert!(SPREAD_DEFAULT == 2, "the table below has the default as a text");
+const _: () = assert!(SPREAD_DEFAULT == 2, "the table below hard-codes the default");
 
 /// The options of a link, in help order. The last two arguments of [`Field::new`] are the getter and the setter.
 pub const FIELDS: &[Field<LinkOptions>] = &[

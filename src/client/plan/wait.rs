@@ -292,7 +292,7 @@ mod tests {
                 assert!(!wait.is_reached_early(&workload));
             }
             let pauses = (0..1_000_u32).find(|_| wait.judge(&workload, None, &mut |_| {}).is_some()).unwrap();
-            assert_eq!(ASK_EVERY * pauses, WAIT_MAX, "after {early_answers} early answers");
+            assert_eq!(ASK_EVERY * pauses, WAIT_MAX, "after {early_answers} early responses");
         }
     }
 }

@@ -238,7 +238,7 @@ mod tests {
             for host in hosts.split(' ') {
                 let (user, right) = host.split_once(':').unwrap();
                 let ask = |_: &str| {
-                    let answer = answers.next().expect("it asks too often");
+                    let answer = answers.next().expect("too many password prompts");
                     (!answer.is_empty()).then(|| answer.as_bytes().to_vec())
                 };
                 let check = |password: &[u8]| match right {

@@ -25,7 +25,7 @@ pub use self::{
 
 /// The default of `link.flow_wait_seconds` as text.
 const FLOW_WAIT_DEFAULT: &str = "60";
-const _: () = assert!(FLOW_WAIT_DEFAULT_SECONDS == 60, "the text above is the same number");
+const _: () = assert!(FLOW_WAIT_DEFAULT_SECONDS == 60, "keep FLOW_WAIT_DEFAULT in sync");
 
 /// The smallest packet size that QUIC allows.
 const QUIC_PACKET_BYTES_MIN: u64 = 1_200;

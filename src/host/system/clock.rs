@@ -162,7 +162,7 @@ impl Sleepers {
         };
         let once = Itimerspec { it_interval: Timespec { tv_sec: 0, tv_nsec: 0 }, it_value: at };
         timerfd_settime(self.timer.get_ref(), TimerfdTimerFlags::ABSTIME, &once)
-            .expect("a timerfd of ours takes every absolute time");
+            .expect("our timerfd accepts any absolute time");
     }
 }
 

@@ -68,7 +68,7 @@ mod tests {
         SystemEntropy.fill(&mut first);
         SystemEntropy.fill(&mut second);
         assert_ne!(first, second);
-        assert!(first[968..].iter().any(|byte| *byte != 0), "the end was left empty");
+        assert!(first[968..].iter().any(|byte| *byte != 0), "the end of the buffer was not filled");
         let numbers: std::collections::BTreeSet<u64> = (0..1_000).map(|_| SystemEntropy.next_u64()).collect();
         assert_eq!(numbers.len(), 1_000);
     }

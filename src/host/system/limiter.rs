@@ -87,7 +87,7 @@ mod tests {
         let _second = take("2001:db8::2", false);
         assert!(take("2001:db8::3", false).is_none() && first.is_some());
         let _third = take("::ffff:192.0.2.1", false).unwrap();
-        assert!(take("192.0.2.2", true).is_none() && limiter.is_full(), "all are taken");
+        assert!(take("192.0.2.2", true).is_none() && limiter.is_full(), "all permits should be taken");
         drop(first);
         assert!(!limiter.is_full());
         assert!(take("2001:db8::3", true).is_some());

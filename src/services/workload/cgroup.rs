@@ -266,7 +266,7 @@ mod tests {
         let directory = tempfile::tempdir().unwrap();
         let group = Cgroup::at(directory.path().join("replica"));
         let limits = Limits { memory_bytes: Some(64 << 20), cpu_percent: Some(150), tasks: Some(9) };
-        assert_eq!(group.limit(limits), Limits::default(), "there is no such group");
+        assert_eq!(group.limit(limits), Limits::default(), "the cgroup does not exist");
         fs::create_dir(group.path()).unwrap();
         assert_eq!(group.limit(Limits { cpu_percent: None, ..limits }), Limits { cpu_percent: None, ..limits });
         fs::write(group.path().join("cpu.max"), "max 100000\n").unwrap();

@@ -480,7 +480,7 @@ mod tests {
         let part = read(&path, Some(part.position)).unwrap();
         assert_eq!((part.position, part.lines), (14, vec!["three".to_owned()]));
         assert_eq!(read(&path, Some(14)).unwrap(), OutputPart { position: 14, lines: vec![] });
-        assert_eq!(read(&path, Some(999)).unwrap().lines.len(), 3, "a new file replaced it");
+        assert_eq!(read(&path, Some(999)).unwrap().lines.len(), 3, "a replaced file should be read from the start");
 
         // For a long file, only the newest part is returned, starting at a line boundary.
         for number in 0..PART_BYTES_MAX / 8 {

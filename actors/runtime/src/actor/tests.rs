@@ -235,9 +235,13 @@ async fn published_state_records_its_turn_and_turns_record_their_duration() {
     // The first event is the actor's own start event.
     assert_eq!(published.after, Some(101));
     assert_eq!(registry.state_at(path, 101).unwrap().unwrap(), published.state);
-    assert_ne!(registry.state_at(path, 100).unwrap().unwrap(), published.state, "the turn before differs");
+    assert_ne!(
+        registry.state_at(path, 100).unwrap().unwrap(),
+        published.state,
+        "the previous turn should have a different state"
+    );
     let all_took = || registry.journal(path, 256).unwrap().iter().all(|event| event.took_ns.is_some());
-    assert!(all_took(), "the last one too, though nothing came after it");
+    assert!(all_took(), "every turn should have a duration, including the last");
     probe.send(TestEvent::Boom).unwrap();
     rest().await;
     assert_eq!(registry.state(path).unwrap().after, Some(101), "the failed turn produced no state");

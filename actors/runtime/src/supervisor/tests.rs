@@ -341,7 +341,7 @@ fn scenario(seed: u64) -> String {
 fn runs_are_deterministic_per_seed() {
     for seed in 1..=5 {
         let first = scenario(seed);
-        assert!(first.contains("boom") && first.contains("\"restarts\":1"), "nothing happened");
+        assert!(first.contains("boom") && first.contains("\"restarts\":1"), "the scenario caused no panic or restart");
         assert_eq!(first, scenario(seed), "seed {seed}");
     }
     assert_ne!(scenario(1), scenario(2));

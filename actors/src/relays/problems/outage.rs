@@ -148,8 +148,8 @@ mod tests {
         assert_eq!(cause(&[(3, stranded.clone()), (4, none.clone())]), Some(Cause::NoPath(None)));
         assert_eq!(cause(&[(3, stranded)]), Some(Cause::Unreachable(NodeId(4))));
         assert_eq!(cause(&[(4, none.clone())]), Some(Cause::Unreachable(NodeId(3))));
-        assert_eq!(cause(&[(3, carried)]), None, "the target is cut off from the control nodes alone");
+        assert_eq!(cause(&[(3, carried)]), None, "the target only lost the control nodes");
         let many = report_of(&[(9, Some(1)); REPORT_CIRCUITS_MAX]);
-        assert_eq!(cause(&[(3, many), (4, none)]), None, "a long report may have left it out");
+        assert_eq!(cause(&[(3, many), (4, none)]), None, "the report may be truncated");
     }
 }

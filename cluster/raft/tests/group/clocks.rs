@@ -17,8 +17,8 @@ fn leader_with_a_clock_far_ahead_is_replaced_and_its_time_discarded() {
         let leader = world.leader().await;
         let at = WALL.after(CLOCK_AHEAD_MAX + Duration::from_secs(1));
         let ahead = Command { at, proposer: node(1), expected: None, action: Action::PolicyLeaseRenew };
-        assert!(leader.propose(ahead).await.is_err(), "no quorum accepts it");
-        world.wait("another member leads", async || world.leader().await.me() != leader.me()).await;
+        assert!(leader.propose(ahead).await.is_err(), "the quorum should reject the command");
+        world.wait("another member is the leader", async || world.leader().await.me() != leader.me()).await;
         world.propose_some(3).await;
         world.check().await;
         for number in 1..=3 {

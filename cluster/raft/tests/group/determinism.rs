@@ -31,7 +31,7 @@ fn runs_are_deterministic_per_seed_to_the_nanosecond() {
         let again = trace(seed);
         assert!(first.lines().count() > 100);
         if let Some((one, other)) = first.lines().zip(again.lines()).find(|(one, other)| one != other) {
-            panic!("seed {seed}: {one} and then {other}");
+            panic!("seed {seed}: runs differ: {one} vs {other}");
         }
         assert_eq!(first, again);
         assert_ne!(first, trace(seed + 100));

@@ -50,7 +50,7 @@ fn status_shows_no_leader_without_quorum() {
             assert_eq!(world.status(node(left)).leader, None, "n{left}");
             world.crash(node(left)).await;
             world.start(node(left)).await;
-            assert_eq!(world.status(node(left)).leader, None, "n{left}, started again");
+            assert_eq!(world.status(node(left)).leader, None, "n{left} after its restart");
         });
     }
 }
@@ -173,7 +173,10 @@ fn rejoining_founder_does_not_become_leader_from_an_old_membership() {
                 world.restart(founder).await;
             }
             sleep(Duration::from_secs(5)).await;
-            assert!(world.status(founder).voters.keys().eq([&founder]), "it has only the beginning");
+            assert!(
+                world.status(founder).voters.keys().eq([&founder]),
+                "the founder should have only the initial membership"
+            );
             assert!(!world.member(founder).is_leader(), "restarts: {restarts}");
 
             world.heal();

@@ -87,7 +87,7 @@ fn rejects_messages_that_violate_the_protocol() {
             append(leads(9, 2), Some(far), vec![record(9, 4)]),
         ] {
             let response = ask(&world, node(2), &bad).await;
-            assert!(is_refused(&response), "{bad:?} was answered by {response:?}");
+            assert!(is_refused(&response), "{bad:?} got the response {response:?}");
             // A member also rejects messages that claim to come from itself.
             assert!(is_refused(&ask(&world, node(1), &bad).await), "{:?}", placed(&bad));
         }
@@ -183,6 +183,6 @@ fn skipping_the_vote_sync_causes_a_double_vote() {
         assert!(vote(&world, 2).await);
         assert!(!vote(&world, 3).await);
         world.restart(node(1)).await;
-        assert!(vote(&world, 3).await, "the mutation is noticed");
+        assert!(vote(&world, 3).await, "the mutation should cause a double vote");
     });
 }

@@ -200,7 +200,7 @@ struct NoEntropy;
 
 impl Entropy for NoEntropy {
     fn fill(&self, _bytes: &mut [u8]) {
-        unreachable!("the world's thread is seeded");
+        unreachable!("the simulation thread is seeded");
     }
 }
 
@@ -301,7 +301,7 @@ impl World {
     pub(crate) async fn crash(&mut self, node: NodeId) {
         self.disks[&node].crash();
         let gone = lock(&self.shared.members).0.remove(&node);
-        let (_, member) = gone.expect("it runs");
+        let (_, member) = gone.expect("the node is running");
         member.shutdown().await;
     }
 
@@ -314,7 +314,7 @@ impl World {
 
     /// Drops the last handle of a member without shutting it down.
     pub(crate) fn abandon(&mut self, node: NodeId) {
-        lock(&self.shared.members).0.remove(&node).expect("it runs");
+        lock(&self.shared.members).0.remove(&node).expect("the node is running");
     }
 
     /// Whether tasks of a dropped member are still running.
@@ -332,7 +332,7 @@ impl World {
     }
 
     pub(crate) fn member(&self, node: NodeId) -> Consensus {
-        self.shared.member(node).expect("it runs").1
+        self.shared.member(node).expect("the node is running").1
     }
 
     pub(crate) fn status(&self, node: NodeId) -> RaftStatus {
@@ -371,7 +371,7 @@ impl World {
     /// Returns the leader, confirmed by a quorum read.
     pub(crate) async fn leader(&self) -> Consensus {
         let mut found = None;
-        self.wait("there is a leader", async || {
+        self.wait("a leader is elected", async || {
             for node in self.running() {
                 let member = self.member(node);
                 if member.is_leader() && member.read_index().await.is_ok() {
@@ -382,7 +382,7 @@ impl World {
             false
         })
         .await;
-        found.expect("waited for")
+        found.expect("the wait succeeded")
     }
 
     /// Retries a proposal until it is acknowledged, like a client with an idempotent command.
@@ -401,7 +401,7 @@ impl World {
                 Err(ProposeError::NotLeader { .. } | ProposeError::Unknown { .. } | ProposeError::Stopped { .. }) => {}
                 Err(error) => panic!("{error}"),
             }
-            assert!(begin.elapsed() < PATIENCE, "nothing is acknowledged any more");
+            assert!(begin.elapsed() < PATIENCE, "timed out waiting for an acknowledgement");
             sleep(Duration::from_millis(20)).await;
         }
     }
@@ -415,7 +415,7 @@ impl World {
     /// Asserts that every running member has all acknowledged entries and that no invariant was violated.
     pub(crate) async fn check(&self) {
         let last = self.acknowledged.last().copied().unwrap_or_default();
-        self.wait("all members have everything", async || {
+        self.wait("all members have caught up", async || {
             self.running().into_iter().all(|node| self.status(node).applied >= Some(last))
         })
         .await;

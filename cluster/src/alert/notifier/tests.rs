@@ -131,10 +131,10 @@ fn flapping_problem_alerts_once_and_resolves_once() {
     let open = &leader.records.open["DOWN relay DOWN"];
     assert_eq!(open.notified.map(|(_, by)| by), Some(NodeId(1)));
     leader.observe(230, &[]);
-    assert_eq!(leader.arrived(), [], "it may come back");
+    assert_eq!(leader.arrived(), [], "the problem may still recur");
     leader.observe(30, &[]);
     assert_eq!(leader.arrived(), [(AlertKind::End, 1, vec!["DOWN".into()])]);
-    assert_eq!(leader.records, AlertRecords::default(), "nothing is left of it");
+    assert_eq!(leader.records, AlertRecords::default(), "the records should be empty");
 }
 
 #[test]
@@ -143,7 +143,7 @@ fn notifies_when_severity_rises_but_not_when_it_falls() {
     leader.observe(60, &[problem("X", Severity::AtRisk)]);
     assert_eq!(leader.arrived().len(), 1);
     leader.observe(20, &[problem("X", Severity::Failing)]);
-    assert_eq!(leader.arrived(), [], "for a moment only, so far");
+    assert_eq!(leader.arrived(), [], "the severity has not been high for long enough");
     leader.observe(20, &[problem("X", Severity::Failing)]);
     let (_, _, worse) = leader.sent.last().unwrap().clone();
     assert_eq!((worse.items[0].was, worse.severity()), (Some(Severity::AtRisk), Some(Severity::Failing)));
@@ -176,7 +176,7 @@ fn simultaneous_problems_are_grouped_into_one_alert_worst_first() {
     leader.observe(60, &many);
     assert_eq!(leader.arrived(), []);
     leader.observe(310, &[]);
-    assert_eq!(leader.arrived()[0].1, 41, "and one end");
+    assert_eq!(leader.arrived()[0].1, 41, "all problems should resolve in one alert");
 }
 
 #[test]
@@ -192,10 +192,14 @@ fn leader_change_neither_duplicates_nor_loses_alerts() {
     // The leader dies before that message arrives, or before it records the delivery.
     let mut second = first.next();
     let (_, again, message) = second.sent.last().unwrap().clone();
-    assert_eq!((again, message.items[0].problem.code.as_str()), (waiting, "NEW"), "with the same number");
+    assert_eq!(
+        (again, message.items[0].problem.code.as_str()),
+        (waiting, "NEW"),
+        "the resent alert should keep its ID"
+    );
     assert_eq!(second.arrived().len(), 1);
     second.observe(200, &both);
-    assert_eq!(second.arrived(), [], "all of it is known");
+    assert_eq!(second.arrived(), [], "no alert should be duplicated");
     // The next leader reports the resolution once it has been observing for long enough.
     let mut third = second.next();
     third.observe(295, std::slice::from_ref(&old));
@@ -211,10 +215,14 @@ fn failed_deliveries_are_retried_oldest_first_per_integration() {
     leader.observe(40, &[problem("A", Severity::Degraded), problem("B", Severity::Degraded)]);
     let numbers =
         |leader: &Fixture| leader.sent.iter().map(|(integration, id, _)| (*integration, *id)).collect::<Vec<_>>();
-    assert_eq!(numbers(&leader), [(Integration::Webhook, 1), (Integration::Mail, 1)], "one at a time");
+    assert_eq!(
+        numbers(&leader),
+        [(Integration::Webhook, 1), (Integration::Mail, 1)],
+        "only one request may be in flight"
+    );
     leader.sent.clear();
     leader.answer(Integration::Mail, 1, None);
-    assert_eq!(numbers(&leader), [(Integration::Mail, 2)], "the mail need not wait for the webhook");
+    assert_eq!(numbers(&leader), [(Integration::Mail, 2)], "the mail should not wait for the webhook");
     leader.sent.clear();
     let mut waits = Vec::new();
     for _ in 0..8 {
@@ -223,7 +231,7 @@ fn failed_deliveries_are_retried_oldest_first_per_integration() {
             panic!("{retry:?}")
         };
         waits.push(after_ms);
-        assert_eq!(numbers(&leader), [], "it waits");
+        assert_eq!(numbers(&leader), [], "the retry should wait for its timer");
         leader.on(Event::RetryTimer { integration: Integration::Webhook });
         assert_eq!(numbers(&leader), [(Integration::Webhook, 1)]);
         leader.sent.clear();
@@ -244,7 +252,7 @@ fn the_loss_of_an_alert_is_reported_in_the_next_one() {
         leader.on(Event::RetryTimer { integration: Integration::Webhook });
     }
     assert_eq!((leader.records.outbox.len(), leader.records.lost), (0, 1));
-    assert_eq!(leader.records.open["A relay A"].notified, None, "nobody was notified");
+    assert_eq!(leader.records.open["A relay A"].notified, None, "the alert was never delivered");
     leader.sent.clear();
     let refused = [problem("A", Severity::Degraded), problem("B", Severity::Degraded)];
     leader.observe(40, &refused);
@@ -261,25 +269,25 @@ fn the_loss_of_an_alert_is_reported_in_the_next_one() {
     }
     assert_eq!(leader.records.outbox.len(), OUTBOX_MAX);
     let lost: u32 = leader.records.outbox.values().map(|message| message.lost).sum();
-    assert_eq!(lost + leader.records.lost, 3, "the first of them reported the loss of two, and is lost itself");
+    assert_eq!(lost + leader.records.lost, 3, "a dropped alert's loss count should carry over");
 }
 
 #[test]
 fn a_heartbeat_is_sent_every_minute_and_sooner_after_a_failure() {
     let mut leader = Fixture::new(&[Integration::Heartbeat]);
     leader.observe(300, &[problem("A", Severity::Failing)]);
-    assert_eq!((leader.heartbeats, leader.records.open.len()), (5, 0), "it delivers no alerts");
+    assert_eq!((leader.heartbeats, leader.records.open.len()), (5, 0), "a heartbeat integration gets no alerts");
     let done = |error: Option<&str>, is_refused| Event::HeartbeatDone { error: error.map(str::to_owned), is_refused };
     for event in
         [done(Some("no answer"), false), done(Some("no answer"), false), done(None, false), done(Some("429"), true)]
     {
         leader.on(event);
         leader.observe(5, &[]);
-        assert_eq!(leader.heartbeats, 6, "only one is repeated, and none that was refused");
+        assert_eq!(leader.heartbeats, 6, "only one retry, and none after a rejection");
     }
     leader.on(Event::LeadershipChanged { term: None });
     leader.observe(300, &[]);
-    assert_eq!(leader.heartbeats, 6, "another node does it");
+    assert_eq!(leader.heartbeats, 6, "only the leader sends heartbeats");
 }
 
 #[test]
@@ -288,8 +296,8 @@ fn sends_reminders_for_open_and_recently_resolved_alerts() {
     leader.observe(180, &[problem("A", Severity::Degraded), problem("B", Severity::Degraded)]);
     assert_eq!(leader.reminders, [(AlertKind::Begin, 2); 3]);
     leader.observe(900, &[]);
-    assert_eq!(leader.reminders[..8], [(AlertKind::Begin, 2); 8], "until they have ended");
-    assert_eq!(leader.reminders[8..], [(AlertKind::End, 2); 5], "and their ends for five minutes");
+    assert_eq!(leader.reminders[..8], [(AlertKind::Begin, 2); 8], "reminders should continue until resolved");
+    assert_eq!(leader.reminders[8..], [(AlertKind::End, 2); 5], "resolutions should repeat for five minutes");
 }
 
 #[test]
@@ -309,9 +317,9 @@ fn partial_delivery_is_retried_without_delaying_later_messages() {
     let mut leader = Fixture::new(&[Integration::Mail]);
     leader.observe(35, &[problem("A", Severity::Degraded)]);
     leader.observe(40, &[problem("A", Severity::Degraded), problem("B", Severity::Degraded)]);
-    assert_eq!(leader.answer(Integration::Mail, 1, partial(false)).len(), 1, "it is tried again");
-    assert_eq!(leader.sent.last().unwrap().1, 2, "the next one does not wait for that");
-    assert_eq!(leader.answer(Integration::Mail, 2, partial(true)), [], "a permanent refusal is not repeated");
+    assert_eq!(leader.answer(Integration::Mail, 1, partial(false)).len(), 1, "the delivery should be retried");
+    assert_eq!(leader.sent.last().unwrap().1, 2, "the retry must not delay the next message");
+    assert_eq!(leader.answer(Integration::Mail, 2, partial(true)), [], "a permanent rejection is not retried");
     for _ in 1..PARTIAL_ATTEMPTS_MAX {
         leader.sent.clear();
         leader.on(Event::RetryTimer { integration: Integration::Mail });
@@ -320,7 +328,10 @@ fn partial_delivery_is_retried_without_delaying_later_messages() {
     }
     assert_eq!((leader.records.outbox.len(), leader.records.lost), (0, 0));
     assert!(leader.records.open.values().all(|open| open.notified.is_some()));
-    assert!(leader.notifier.deliveries.queues().all(|(_, queue)| queue.error.is_some()), "status names the refusal");
+    assert!(
+        leader.notifier.deliveries.queues().all(|(_, queue)| queue.error.is_some()),
+        "the status should show the rejection"
+    );
 }
 
 #[test]
@@ -409,7 +420,7 @@ fn node_flooding_problems_does_not_hide_those_of_other_nodes() {
     leader.observe(40, &all);
     let arrived = leader.arrived();
     let (kind, count, codes) = &arrived[0];
-    assert_eq!((*kind, *count, codes.len()), (AlertKind::Begin, 6, 6), "five of them, and the real one");
+    assert_eq!((*kind, *count, codes.len()), (AlertKind::Begin, 6, 6), "expected five flood problems and the real one");
     assert!(codes.contains(&"DISK_FULL".to_owned()), "{codes:?}");
     assert_eq!(leader.notifier.omitted(), [(Some("evil".to_owned()), 295)].into());
     // New ones every minute, for hours, do not change that.
@@ -431,7 +442,11 @@ fn node_over_its_alert_limit_keeps_the_most_severe() {
     assert_eq!(leader.arrived()[0].1, 5);
     all.push(of_web("WORST", Severity::Failing));
     leader.observe(120, &all);
-    assert_eq!(leader.arrived(), [(AlertKind::Begin, 1, vec!["WORST".into()])], "and the others are not repeated");
+    assert_eq!(
+        leader.arrived(),
+        [(AlertKind::Begin, 1, vec!["WORST".into()])],
+        "the other problems must not be resent"
+    );
     assert_eq!((leader.records.open.len(), leader.notifier.omitted()), (5, [(Some("web".to_owned()), 5)].into()));
 }
 
@@ -448,7 +463,7 @@ fn node_cannot_evict_other_nodes_alerts_from_a_full_outbox() {
     assert_eq!(leader.records.outbox.len(), OUTBOX_MAX);
     assert!(leader.records.lost + leader.records.outbox.values().map(|sent| sent.lost).sum::<u32>() > 100);
     let first = leader.records.outbox.values().next().unwrap();
-    assert_eq!(first.items[0].problem, real, "nothing has arrived yet, and this will");
+    assert_eq!(first.items[0].problem, real, "the real alert should still be first in the outbox");
 }
 
 #[test]
@@ -469,7 +484,7 @@ fn records_stay_within_their_bounds() {
     assert_eq!(
         apply(6, AlertAction::Begin { problems: vec![worst.clone()] }),
         changed,
-        "no flood of mild ones hides it"
+        "minor problems must not hide a severe one"
     );
     assert!(records.open.contains_key(&worst.key()));
     assert_eq!(records.open.len(), crate::alert::limits::OPEN_MAX);

@@ -180,7 +180,7 @@ mod tests {
             assert_eq!(
                 on(&mut prober, 1_020 + 980 * probe, Event::Expired { probe }),
                 expected_effects,
-                "each is a miss"
+                "each timeout should count as a miss"
             );
         }
     }

@@ -205,7 +205,7 @@ mod tests {
     #[test]
     fn full_and_tried_nodes_are_skipped_and_the_primary_is_the_last_resort() {
         let both = routing(vec![reader("a", 0, 95, 100), reader("b", 9, 94, 100)]);
-        assert_eq!(chosen(&both, &[], None, &[]).as_deref(), Ok("b"), "a has only its reserve left");
+        assert_eq!(chosen(&both, &[], None, &[]).as_deref(), Ok("b"), "a has only reserved connections left");
         assert_eq!(chosen(&both, &[], None, &["b"]).as_deref(), Ok("primary"));
         assert_eq!(chosen(&both, &[], None, &["b", "primary"]), Err(RoutingError::Tried(Port::Ro)));
         let nobody = Routing { write: Err(NoPrimary::NobodyHealthy), ..routing(vec![]) };

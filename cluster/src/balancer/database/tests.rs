@@ -144,21 +144,21 @@ fn primary_must_be_healthy_writable_and_have_the_highest_epoch() {
     type Case = (&'static str, Vec<(&'static str, ProbeResult)>, Result<&'static str, NoPrimary>);
     let table: Vec<Case> = vec![
         ("nothing is known", vec![], Err(NoPrimary::NobodyHealthy)),
-        ("one announces", vec![("a", secondary("a", 1)), ("b", primary("b", 1))], Ok("b")),
-        ("an isolated old one is ignored", vec![("a", primary("a", 1)), ("b", primary("b", 2))], Ok("b")),
+        ("one node reports primary", vec![("a", secondary("a", 1)), ("b", primary("b", 1))], Ok("b")),
+        ("an isolated old primary is ignored", vec![("a", primary("a", 1)), ("b", primary("b", 2))], Ok("b")),
         (
             "a secondary reports a newer epoch",
             vec![("a", primary("a", 1)), ("b", secondary("b", 2))],
             Err(NoPrimary::Older { nodes: names(&["a"]), epoch: 2, newest: names(&["b"]) }),
         ),
         (
-            "two of one epoch",
+            "two primaries in one epoch",
             vec![("a", secondary("a", 1)), ("b", primary("b", 2)), ("c", primary("c", 2))],
             Err(NoPrimary::Ambiguous { nodes: names(&["b", "c"]) }),
         ),
-        ("it does not accept writes", vec![("a", read_only("a"))], Err(NoPrimary::ReadOnly { nodes: names(&["a"]) })),
-        ("another takes them in the same epoch", vec![("a", read_only("a")), ("b", primary("b", 2))], Ok("b")),
-        ("replicas alone", vec![("b", secondary("b", 1))], Err(NoPrimary::NobodyAnnounces)),
+        ("the primary is read-only", vec![("a", read_only("a"))], Err(NoPrimary::ReadOnly { nodes: names(&["a"]) })),
+        ("another node is writable in the same epoch", vec![("a", read_only("a")), ("b", primary("b", 2))], Ok("b")),
+        ("only replicas", vec![("b", secondary("b", 1))], Err(NoPrimary::NobodyAnnounces)),
         ("a single server among others", vec![("a", single("a"))], Err(NoPrimary::Outside { node: "a".into() })),
         (
             "a replica that accepts writes",
@@ -166,7 +166,7 @@ fn primary_must_be_healthy_writable_and_have_the_highest_epoch() {
             Err(NoPrimary::Replicating { nodes: names(&["b"]) }),
         ),
         (
-            "the same while its primary is unresponsive",
+            "a writable replica with an unresponsive primary",
             vec![
                 ("a", failed(ProbeErrorKind::Timeout)),
                 ("b", Ok(ProbeAnswer { writable: true, ..answer("b", Role::Secondary, 1) })),
@@ -178,8 +178,8 @@ fn primary_must_be_healthy_writable_and_have_the_highest_epoch() {
             vec![("a", single("a")), ("b", single("b"))],
             Err(NoPrimary::Ambiguous { nodes: names(&["a", "b"]) }),
         ),
-        ("a cluster before a single server", vec![("a", single("a")), ("b", primary("b", 1))], Ok("b")),
-        ("a stranger is excluded with its epoch", vec![("a", stranger("a")), ("b", primary("b", 1))], Ok("b")),
+        ("a cluster is preferred to a single server", vec![("a", single("a")), ("b", primary("b", 1))], Ok("b")),
+        ("an unknown node and its epoch are excluded", vec![("a", stranger("a")), ("b", primary("b", 1))], Ok("b")),
         (
             "two database clusters",
             vec![("b", foreign("b")), ("a", primary("a", 1))],
@@ -195,7 +195,7 @@ fn primary_must_be_healthy_writable_and_have_the_highest_epoch() {
     }
     let mut alone = with(Settings::default(), &["a"]);
     probed(&mut alone, 0, "a", single("a"));
-    assert_eq!(write(&alone), Ok("a"), "a single server");
+    assert_eq!(write(&alone), Ok("a"), "a single server should accept writes");
 }
 
 #[test]
@@ -220,7 +220,11 @@ fn epochs_survive_a_restart() {
     let mut balancer = settled();
     let effects = probed(&mut balancer, 10, "b", primary("b", 2));
     assert!(effects.iter().any(|effect| matches!(effect, Effect::Remember { .. })), "{effects:?}");
-    assert_eq!(probed(&mut balancer, 20, "b", primary("b", 2)).len(), 1, "nothing new is kept, only a timer set");
+    assert_eq!(
+        probed(&mut balancer, 20, "b", primary("b", 2)).len(),
+        1,
+        "expected only a timer, and nothing persisted"
+    );
     let mut balancer = restarted(&balancer);
     probed(&mut balancer, 0, "b", failed(ProbeErrorKind::Refused));
     probed(&mut balancer, 0, "c", secondary("c", 1));
@@ -306,7 +310,7 @@ fn epochs_from_other_balancers_count_only_while_the_node_is_unreachable() {
     on(&mut balancer, 41, Event::Agreed { epochs: KnownEpochs::new() });
     on(&mut balancer, 42, Event::Nodes { nodes: with });
     assert_eq!(write(&balancer), Ok("a"));
-    assert!(balancer.memory.nodes.values().all(|kept| kept.epoch_max == 1), "nor is it kept on disk");
+    assert!(balancer.memory.nodes.values().all(|kept| kept.epoch_max == 1), "the reported epoch must not be persisted");
 }
 
 // Patroni's leader lock decides which node receives writes. If the primary's agent dies, another node may soon be
@@ -378,13 +382,13 @@ fn there_is_no_primary_before_every_node_was_probed() {
     assert_eq!(write(&balancer), Err(&starting));
     probed(&mut balancer, 10, "b", failed(ProbeErrorKind::Refused));
     let effects = probed(&mut balancer, 20, "c", primary("c", 2));
-    assert_eq!(write(&balancer), Ok("c"), "one that cannot be reached has been probed too");
+    assert_eq!(write(&balancer), Ok("c"), "a failed probe also counts as a probe");
     assert_eq!(
         lines(&effects),
         ["node c is healthy: primary, database epoch 2", "writes go to c, database epoch 2 (generation 1)"]
     );
     on(&mut balancer, 30, Event::Nodes { nodes: list(&["a", "b", "c", "d"]) });
-    assert_eq!(write(&balancer), Ok("c"), "a node that joins the list stops no writes");
+    assert_eq!(write(&balancer), Ok("c"), "adding a node must not stop writes");
 }
 
 // DB-45: which nodes take reads, as a table.
@@ -404,16 +408,11 @@ fn reads_go_to_streaming_replicas_within_lag_and_connection_limits() {
     let table: Vec<(&str, Settings, ProbeAnswer, Result<(), &str>)> = vec![
         ("streams and keeps up", Settings::default(), far(0), Ok(())),
         ("just within the limit", limit(999), far(999), Ok(())),
-        ("beyond it", limit(998), far(999), Err("it is 999 bytes and 0.0 s behind")),
-        ("six places left", Settings::default(), full(94), Ok(())),
+        ("over the limit", limit(998), far(999), Err("it is 999 bytes and 0.0 s behind")),
+        ("six connections left", Settings::default(), full(94), Ok(())),
         ("only the reserve left", Settings::default(), full(95), Err("95 of its 100 connections are in use")),
-        (
-            "it does not report its position",
-            Settings::default(),
-            dumb.clone(),
-            Err("its lag is unknown, and a lag limit is set"),
-        ),
-        ("and no limit is set", no_limit, dumb, Ok(())),
+        ("no position reported", Settings::default(), dumb.clone(), Err("its lag is unknown, and a lag limit is set")),
+        ("no position reported and no limit set", no_limit, dumb, Ok(())),
         ("outside", with_primary, none, Err("it is not part of the same cluster as the other nodes")),
     ];
     for (case, settings, of_b, expected) in table {
@@ -484,7 +483,11 @@ fn probe_delayed_by_a_process_pause_closes_no_connections() {
         let mut balancer = settled();
         assert_eq!(closed(&probed(&mut balancer, 9_000, node, outcome)), None, "{node}");
         assert_eq!(closed(&on(&mut balancer, 9_000, Event::EvidenceExpired)), None, "{node}");
-        assert_eq!(closed(&probed(&mut balancer, 9_300, "a", primary("a", 1))), Some(Some("a")), "all but those to a");
+        assert_eq!(
+            closed(&probed(&mut balancer, 9_300, "a", primary("a", 1))),
+            Some(Some("a")),
+            "only connections to a should stay open"
+        );
     }
 }
 
@@ -503,12 +506,20 @@ fn probe_results_expire_without_closing_connections() {
         let effects = on(&mut balancer, 5_000, Event::EvidenceExpired);
         assert_eq!((closed(&effects), readers(&balancer)), (None, vec!["b"]));
         assert!(lines(&effects)[0].contains("its last response is 5000 ms old"), "{effects:?}");
-        assert_eq!(write(&balancer), Err(&NoPrimary::NobodyAnnounces), "new ones are refused");
-        assert_eq!(closed(&probed(&mut balancer, 5_005, "b", secondary("b", 1))), None, "it does not know");
+        assert_eq!(write(&balancer), Err(&NoPrimary::NobodyAnnounces), "new connections should be rejected");
+        assert_eq!(
+            closed(&probed(&mut balancer, 5_005, "b", secondary("b", 1))),
+            None,
+            "an unknown primary must not close connections"
+        );
         balancer
     };
     let mut same = asleep();
-    assert_eq!(closed(&probed(&mut same, 5_010, "a", primary("a", 1))), Some(Some("a")), "all but those to a");
+    assert_eq!(
+        closed(&probed(&mut same, 5_010, "a", primary("a", 1))),
+        Some(Some("a")),
+        "only connections to a should stay open"
+    );
     let mut demoted = asleep();
     assert_eq!(closed(&probed(&mut demoted, 5_010, "a", secondary("a", 1))), Some(None));
     let mut lost = asleep();
@@ -563,7 +574,7 @@ fn demotion_promotion_and_read_only_primary_take_effect_immediately() {
     let mut promoted = settled();
     let effects = probed(&mut promoted, 10, "b", primary("b", 2));
     assert_eq!((closed(&effects), write(&promoted)), (Some(Some("b")), Ok("b")));
-    assert_eq!(readers(&promoted), ["c"], "the old primary gets nothing");
+    assert_eq!(readers(&promoted), ["c"], "the old primary should get no reads");
     let mut read_only = settled();
     let outcome = Ok(ProbeAnswer { writable: false, ..answer("a", Role::Primary, 1) });
     assert_eq!(closed(&probed(&mut read_only, 10, "a", outcome)), Some(None));
@@ -580,7 +591,7 @@ fn epoch_is_remembered_while_its_node_is_listed() {
     probed(&mut balancer, 10_000, "a", primary("a", 1));
     assert_eq!(write(&balancer), Err(&older(2)));
     on(&mut balancer, 10_001, Event::Nodes { nodes: list(&["a", "c"]) });
-    assert_eq!(write(&balancer), Ok("a"), "the operator has removed the lost one");
+    assert_eq!(write(&balancer), Ok("a"), "the lost node was removed from the list");
 }
 
 // When two standbys are promoted, writes are rejected, write connections are closed, and both nodes are named. Writes
@@ -761,7 +772,7 @@ fn unnamed_nodes_are_distinguished_by_server_id() {
     probed(&mut balancer, 0, "a", nameless("a", Role::Primary, "1"));
     probed(&mut balancer, 0, "b", nameless("b", Role::Secondary, "2"));
     probed(&mut balancer, 0, "c", nameless("c", Role::Primary, "1"));
-    assert_eq!((write(&balancer), readers(&balancer)), (Ok("a"), vec!["b"]), "a does not compete with itself");
+    assert_eq!((write(&balancer), readers(&balancer)), (Ok("a"), vec!["b"]), "a must not conflict with itself");
     let aside = balancer.report(at(0)).nodes[2].aside.clone();
     assert_eq!(aside.as_deref(), Some("its address points to the same server as a"));
     // A replica that still follows a former primary has the same name and an older epoch.
@@ -847,7 +858,7 @@ fn the_first_synced_node_of_galera_gets_the_writes() {
     for (node, size) in [("a", 1), ("b", 2), ("c", 2)] {
         probed(&mut balancer, 0, node, member(node, "x", size, None));
     }
-    assert_eq!(write(&balancer), Err(&ambiguous), "one was bootstrapped separately");
+    assert_eq!(write(&balancer), Err(&ambiguous), "one node was bootstrapped separately");
     let donor = Some("Donor/Desynced");
     let cut_off = Some("non-Primary");
     for (case, members, expected) in [
@@ -870,7 +881,11 @@ fn a_reload_closes_no_connection() {
     let mut balancer = settled();
     let effects = on(&mut balancer, 10, Event::Nodes { nodes: list(&["b", "c"]) });
     assert_eq!((closed(&effects), write(&balancer)), (None, Err(&NoPrimary::NobodyAnnounces)));
-    assert_eq!(on(&mut balancer, 20, Event::Nodes { nodes: list(&["c", "b"]) }), [], "the same list changes nothing");
+    assert_eq!(
+        on(&mut balancer, 20, Event::Nodes { nodes: list(&["c", "b"]) }),
+        [],
+        "an unchanged list should have no effect"
+    );
 }
 
 fn some_outcome(node: &'static str) -> impl Strategy<Value = ProbeResult> {

@@ -43,7 +43,7 @@ fn as_wanted(mut bytes: &[u8]) -> Result<Option<Header>, ProxyHeaderError> {
 
 fn outcome(bytes: &[u8]) -> Result<Option<Header>, ProxyHeaderError> {
     let (slow, _) = one_by_one(bytes);
-    assert_eq!(as_wanted(bytes), slow, "the size of reads changes nothing");
+    assert_eq!(as_wanted(bytes), slow, "the result must not depend on the read size");
     slow
 }
 

@@ -112,7 +112,11 @@ impl Fleet {
                 let before = self.records.events.len();
                 self.entries += 1;
                 let entry = Entry { version: Version(self.entries), at: WallTime(self.now_s * 1_000) };
-                assert_ne!(rules::judge(&mut self.records, entry, results, true), Applied::Unchanged, "it was no news");
+                assert_ne!(
+                    rules::judge(&mut self.records, entry, results, true),
+                    Applied::Unchanged,
+                    "the proposal changed nothing"
+                );
                 let names =
                     self.records.events[before..].iter().map(|event| event.server.to_string()).collect::<Vec<_>>();
                 if !names.is_empty() {
@@ -168,7 +172,7 @@ fn dead_server_is_hidden_until_it_recovers() {
     let event = fleet.records.events.last().unwrap();
     assert!(event.evidence.contains("of 5 independent probers do not reach it"), "{}", event.evidence);
     assert_eq!(event.evidence.matches("(connect: timed out)").count(), 1, "{}", event.evidence);
-    assert!(fleet.judge.last.no_data.contains(&name("s2")), "its node is silent");
+    assert!(fleet.judge.last.no_data.contains(&name("s2")), "the server's node is not reporting");
     let changes = fleet.run(120, &|_, _| false, &[]);
     assert!(changes.len() == 1 && fleet.verdict("s2").is_none(), "{changes:?}");
     assert!(fleet.records.events.last().unwrap().evidence.contains("reached again by n"), "{:?}", fleet.records.events);
@@ -203,7 +207,7 @@ fn broken_path_between_two_nodes_causes_a_lasting_mark() {
     assert!(mark.evidence.contains("n1 (connect: timed out)") && mark.evidence.contains("reached by"), "{mark:?}");
     assert!(fleet.records.servers.iter().all(|(server, record)| record.mark.is_none() || server.as_str() == "s4"));
     fleet.run(200, &|_, _| false, &[]);
-    assert!(fleet.records.servers[&name("s4")].mark.is_some(), "a path that fails now and then does not change routes");
+    assert!(fleet.records.servers[&name("s4")].mark.is_some(), "a flaky path must not change routes");
     fleet.run(300, &|_, _| false, &[]);
     assert!(fleet.records.servers[&name("s4")].mark.is_none());
 }
@@ -247,9 +251,9 @@ fn servers_that_no_prober_reaches_are_flagged_without_a_verdict() {
     let mut fleet = Fleet::new(4);
     let unreached = |fleet: &Fleet| fleet.records.servers.values().map(ServerRecord::is_unreached).collect::<Vec<_>>();
     fleet.run(120, &|_, server| server == 4, &[2, 3, 4]);
-    assert_eq!(unreached(&fleet), [false; 4], "one prober is too few");
+    assert_eq!(unreached(&fleet), [false; 4], "one prober is not enough");
     fleet.run(120, &|from, server| server == 4 && from != 3, &[]);
-    assert!(!fleet.records.servers[&name("s4")].is_unreached(), "one prober reaches it");
+    assert!(!fleet.records.servers[&name("s4")].is_unreached(), "one prober reaches the server");
     let mut fleet = Fleet::new(4);
     assert_eq!(fleet.run(90, &|_, server| server > 1, &[3, 4]), []);
     assert_eq!(unreached(&fleet), [false, false, true, true]);
@@ -270,11 +274,11 @@ fn each_address_of_a_server_is_evaluated_separately() {
     let zone = vec![(4, 2), (5, 2), (6, 2)];
     let all = (2..=6).map(|node| (node, 1)).collect::<Vec<_>>();
     for (what, addresses, blocked, expected) in [
-        ("one prober is no quorum", 2, vec![(4, 2)], ""),
-        ("a zone is one", 2, zone.clone(), "192.0.2.2"),
-        ("it is reached again", 2, vec![], ""),
-        ("nobody reaches the other", 2, all, "192.0.2.1"),
-        ("the name has lost it", 0, vec![], ""),
+        ("one prober is not a quorum", 2, vec![(4, 2)], ""),
+        ("a whole zone is a quorum", 2, zone.clone(), "192.0.2.2"),
+        ("the address is reachable again", 2, vec![], ""),
+        ("the other address is unreachable", 2, all, "192.0.2.1"),
+        ("the address was removed from DNS", 0, vec![], ""),
         ("the zone again", 2, zone, "192.0.2.2"),
     ] {
         fleet.addresses = addresses;
@@ -286,7 +290,7 @@ fn each_address_of_a_server_is_evaluated_separately() {
         fleet.on(Event::LeadershipChanged { term: Some(term) });
         let entries = fleet.entries;
         fleet.run(400, &|_, _| false, silent);
-        assert_eq!((&*bad(&fleet), fleet.entries), ("192.0.2.2", entries), "{silent:?} are silent");
+        assert_eq!((&*bad(&fleet), fleet.entries), ("192.0.2.2", entries), "unresponsive: {silent:?}");
     }
     fleet.run(120, &|_, server| server == 1, &[]);
     assert_eq!((fleet.verdict("s1"), &*bad(&fleet)), (Some(Verdict::Unreachable), ""));
@@ -302,7 +306,7 @@ fn a_server_whose_addresses_are_blocked_in_different_zones_is_unreachable() {
     assert!(fleet.records.events[0].evidence.starts_with(expected), "{:?}", fleet.records.events);
     for (term, silent) in [(2, &[1, 2, 3, 4, 5, 6][..]), (3, &[4, 5, 6]), (4, &[2, 3]), (5, &[])] {
         fleet.on(Event::LeadershipChanged { term: Some(term) });
-        assert_eq!(fleet.run(200, &|_, _| false, silent), [], "{silent:?} are silent");
+        assert_eq!(fleet.run(200, &|_, _| false, silent), [], "unresponsive: {silent:?}");
     }
     fleet.blocked.truncate(2);
     assert_eq!(fleet.run(60, &|_, _| false, &[]).len(), 1);
@@ -380,7 +384,7 @@ fn new_leader_changes_no_verdict_until_it_has_enough_reports() {
     assert_eq!(fleet.verdict("s2"), Some(Verdict::Unreachable));
     fleet.on(Event::LeadershipChanged { term: None });
     fleet.on(Event::LeadershipChanged { term: Some(3) });
-    assert_eq!(fleet.run(300, &dead, &[1, 2, 3, 4, 5, 6]), [], "all are silent");
+    assert_eq!(fleet.run(300, &dead, &[1, 2, 3, 4, 5, 6]), [], "no node has reported yet");
     assert_eq!(fleet.run(300, &dead, &[2]), []);
     let changes = fleet.run(200, &|_, _| false, &[]);
     assert!(changes.len() == 1 && fleet.verdict("s2").is_none(), "{changes:?}");
@@ -402,7 +406,7 @@ fn ignores_reports_about_servers_that_the_sender_does_not_probe() {
         HealthReport { run: 1, probes: [(name(server), probes)].into(), ..HealthReport::default() }
     };
     fleet.on(Event::Reported { from: NodeId(9), report: report("s1"), sessions: BTreeSet::new() });
-    assert!(fleet.judge.probers.is_empty(), "it is no node");
+    assert!(fleet.judge.probers.is_empty(), "an unknown node must be ignored");
     fleet.on(Event::Reported { from: NodeId(1), report: report("unknown"), sessions: BTreeSet::new() });
     assert!(fleet.judge.probers[&NodeId(1)].probes.is_empty());
     // Only a server's own node can report the state of its service.
@@ -412,6 +416,6 @@ fn ignores_reports_about_servers_that_the_sender_does_not_probe() {
     fleet.run(10, &|_, _| false, &[1, 2, 3, 4, 5, 6]);
     assert_eq!(fleet.verdict("s2"), Some(Verdict::Unavailable));
     fleet.on(Event::LeadershipChanged { term: Some(2) });
-    assert_eq!(fleet.run(300, &|_, _| false, &[2]), [], "a leader that has not heard its node does not bring it back");
+    assert_eq!(fleet.run(300, &|_, _| false, &[2]), [], "the server must stay hidden until its node reports");
     assert_eq!(fleet.records.servers[&name("s2")].spec.probe.protocol, Protocol::Tcp);
 }

@@ -52,13 +52,13 @@ fn probes_are_jittered_and_come_sooner_after_a_failure() {
     let mut prober = Prober::new(1);
     let first = on(&mut prober, 0, Event::View { view: view(&[("fra", target(1, false))]) });
     let began = run(&mut prober, first, 600_000, |at| at < 300_000);
-    assert!(began[0] < 3_000, "somebody waits for the first");
+    assert!(began[0] < 3_000, "the first probe should start promptly");
     let gaps: Vec<(u64, u64)> = began.windows(2).map(|pair| (pair[0], pair[1] - pair[0])).collect();
     for (at, gap) in &gaps {
         let expected = if *at < 300_000 { 24_000..=36_000 } else { 12_000..=18_000 };
         assert!(expected.contains(gap), "{gap} ms after {at}");
     }
-    assert!(gaps.iter().any(|(_, gap)| gap != &gaps[0].1), "no two faults hit all of them");
+    assert!(gaps.iter().any(|(_, gap)| gap != &gaps[0].1), "probe intervals should be jittered");
     let report = prober.report(MonotonicTime(600_000_000_000));
     let fra = &report.probes[&name("fra")];
     assert!((began.len() as u64).abs_diff(fra.count) <= 1, "the last probe may be in flight");
@@ -81,7 +81,7 @@ fn paused_prober_reports_that_it_is_late() {
     on(&mut prober, 60_000, timer());
     assert!(is_late(&prober, 60_000) && is_late(&prober, 105_000) && !is_late(&prober, 105_001));
     on(&mut prober, 200_000, probed());
-    assert!(is_late(&prober, 200_000), "it took longer than it may");
+    assert!(is_late(&prober, 200_000), "the probe exceeded its time limit");
 }
 
 #[test]
@@ -94,7 +94,7 @@ fn a_node_reports_its_own_service_down_only_once_it_was_up() {
     };
     assert_eq!(is_healthy(|_| true), Some(true));
     assert_eq!(is_healthy(|at| at < 100_000), Some(false));
-    assert_eq!(is_healthy(|at| at < 280_000), Some(true), "one failure means nothing");
+    assert_eq!(is_healthy(|at| at < 280_000), Some(true), "a single failure should be ignored");
     assert_eq!(is_healthy(|_| false), None, "the address may be wrong");
 }
 
@@ -118,7 +118,11 @@ fn changing_a_server_resets_its_probe_state() {
     let effects =
         on(&mut prober, 10, Event::View { view: view(&[("ams", target(1, false)), ("fra", target(2, false))]) });
     assert!(matches!(&effects[..], [Effect::ProbeAfter { timer: 3, .. }]), "{effects:?}");
-    assert_eq!(on(&mut prober, 2_000, Event::ProbeTimer { server: name("fra"), timer: 2 }), [], "its timer is over");
+    assert_eq!(
+        on(&mut prober, 2_000, Event::ProbeTimer { server: name("fra"), timer: 2 }),
+        [],
+        "a stale timer should be ignored"
+    );
     let old = Event::Probed { server: name("fra"), changed: Version(1), outcome: Ok(ProbeSuccess::default()) };
     assert_eq!(on(&mut prober, 2_010, old), []);
     on(&mut prober, 2_020, Event::View { view: HealthView::default() });

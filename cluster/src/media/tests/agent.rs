@@ -116,7 +116,7 @@ fn confirms_four_times_per_max_age_and_only_reported_state() {
     let mut leader = Leader::new(table(3));
     assert_eq!((0..120).filter(|_| leader.round("uuu uuu uuu")).count(), 4);
     assert_eq!(leader.cluster.version(), Version(1));
-    assert_eq!((0..400).filter(|_| leader.round("")).count(), 2, "until the reports are too old");
+    assert_eq!((0..400).filter(|_| leader.round("")).count(), 2, "confirmations should stop once reports are stale");
     assert_eq!(leader.cluster.records.confirmed[&balancer(1)], timestamp(29_750));
 }
 
@@ -203,7 +203,7 @@ fn crowded(sizes: &[u32]) -> Vec<(Namespace, u32)> {
 #[test]
 fn a_full_relay_sheds_namespaces_for_as_long_as_they_are_in_use() {
     let mut leader = Leader::new(table(3));
-    assert_eq!(leader.carry(&crowded(&[30; 3])), findings(""), "too few to fill a relay");
+    assert_eq!(leader.carry(&crowded(&[30; 3])), findings(""), "too little load to fill a relay");
     assert_eq!(leader.carry(&crowded(&[9_000])), findings(""), "too large for any relay");
     let moved = leader.carry(&crowded(&[100; 3]));
     assert_eq!(leader.cluster.current().reason, "namespaces moved by the bound on load: 2 more, 2 in all");

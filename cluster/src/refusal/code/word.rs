@@ -48,7 +48,7 @@ mod tests {
             assert_eq!(Code::from_word(code.as_str()), *code);
             assert!(code.as_str().bytes().all(|byte| byte.is_ascii_uppercase() || byte == b'_'));
         }
-        assert_eq!(Code::from_word("CONTROL_NOT_LEADER"), NO_LEADER, "a node of an earlier release says so");
+        assert_eq!(Code::from_word("CONTROL_NOT_LEADER"), NO_LEADER, "the code of older releases should be accepted");
     }
 
     #[test]

@@ -120,7 +120,7 @@ impl Pair {
 #[test]
 fn flows_move_to_a_closer_relay_after_30_s_of_stability_and_a_probe() {
     let mut pair = Pair::new(&[20, 40], 1);
-    assert_eq!(pair.assignment.next_due(pair.now), None, "a pair at rest needs no timer");
+    assert_eq!(pair.assignment.next_due(pair.now), None, "an idle pair needs no timer");
     for _ in 0..5 {
         pair.set(2, 10_000);
         pair.run(29);
@@ -169,7 +169,7 @@ fn failed_relay_backs_off_for_30_s_doubling_after_each_failure() {
         assert_eq!(waits, [30, 60, 120, 240, 300, 300]);
         pair.run(3_700);
         pair.outage(1, 5);
-        assert_eq!(pair.until_assigned(1), 31, "an hour without a failure clears the record");
+        assert_eq!(pair.until_assigned(1), 31, "an hour without failures should reset the backoff");
     }
 }
 
@@ -252,7 +252,7 @@ fn non_control_relay_is_assigned_once_reachable_regardless_of_latency() {
     pair.path(1).is_local = true;
     pair.path(2).is_local = true;
     pair.run(60);
-    assert_eq!(pair.chosen(), [1, 2], "the link stays where it works");
+    assert_eq!(pair.chosen(), [1, 2], "the link should stay on its working relays");
     pair.paths.insert(NodeId(3), PairRelay { round_trip: Some(Duration::from_millis(80)), ..PairRelay::default() });
     assert_eq!(pair.until_assigned(3), 31);
     pair.run(600);
@@ -313,12 +313,12 @@ fn move_needs_a_30_percent_and_5_ms_gain_and_ignores_missing_samples() {
     for (round_trip_us, moves) in [(15_100, 0), (14_100, 0), (13_900, 1)] {
         pair.set(2, round_trip_us);
         pair.run(120);
-        assert_eq!(pair.moves.len(), moves, "{round_trip_us} us against 20 ms");
+        assert_eq!(pair.moves.len(), moves, "{round_trip_us} us vs 20 ms");
     }
     pair.set(2, 6_000);
     pair.set(1, 3_000);
     pair.run(600);
-    assert_eq!(pair.moves.len(), 1, "3 against 6 ms: half, but only 3 ms");
+    assert_eq!(pair.moves.len(), 1, "a gain of 50% but only 3 ms is not enough");
 }
 
 // Two nearby relays crash, reject tunnels or slow down, each with its own period, while a distant relay always works.
@@ -342,7 +342,7 @@ fn no_periodic_fault_causes_more_than_64_moves_an_hour() {
                 }
                 pair.run(1);
             }
-            assert!(pair.moves.len() <= 64, "{kinds:?}, well for {well} s and ill for {ill} s: {:?}", pair.moves);
+            assert!(pair.moves.len() <= 64, "{kinds:?}, up for {well} s and down for {ill} s: {:?}", pair.moves);
         }
     }
 }

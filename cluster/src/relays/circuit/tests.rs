@@ -163,7 +163,7 @@ impl Simulation {
         };
         let mut effects = Vec::new();
         self.ends[end].circuit.on(self.now, event, &mut effects);
-        assert!(self.ends[end].circuit.path().generation >= before, "the generation only grows");
+        assert!(self.ends[end].circuit.path().generation >= before, "the generation must never decrease");
         for effect in effects {
             match effect {
                 Effect::Probe { relay, sequence, bytes } => {
@@ -191,7 +191,7 @@ impl Simulation {
         let endpoint = &mut self.ends[end];
         let to = take.path.relay.unwrap();
         if !matches!(take.reason, MoveReason::First | MoveReason::Followed) {
-            assert!(candidates.contains(&to) || echoed == Some(to), "{to} was no candidate: {take:?}");
+            assert!(candidates.contains(&to) || echoed == Some(to), "{to} was not a candidate: {take:?}");
             // If the circuit failed over from this relay earlier, a probe must have succeeded since.
             let left = endpoint.left.get(&to);
             let came_back = endpoint.came_back.get(&to);
@@ -369,7 +369,7 @@ fn killed_relay_stalls_traffic_briefly_and_both_ends_fail_over() {
         assert_eq!(simulation.on(A), simulation.on(B));
         assert_ne!(simulation.on(A), 7);
         assert!(simulation.stall(B, killed) < ms(80), "delay {delay} ms: {:?}", simulation.stall(B, killed));
-        assert_eq!(simulation.moves(A), 1, "no flapping");
+        assert_eq!(simulation.moves(A), 1, "expected exactly one move");
     }
 }
 
@@ -434,7 +434,7 @@ fn brief_local_network_outage_causes_no_failover() {
             simulation.relay(relay).dead = [false; 2];
         }
         simulation.run(ms(3_000));
-        assert_eq!((simulation.moves(A), simulation.moves(B)), (0, 0), "away for {exclusion} ms");
+        assert_eq!((simulation.moves(A), simulation.moves(B)), (0, 0), "excluded for {exclusion} ms");
     }
 }
 
@@ -537,9 +537,9 @@ fn failed_relay_is_not_a_candidate_until_a_later_probe_succeeds() {
     assert_eq!(simulation.on(A), 8);
     simulation.kill(8);
     simulation.run(ms(2_000));
-    assert_eq!(simulation.on(A), 8, "nothing else has proven itself");
+    assert_eq!(simulation.on(A), 8, "no other relay has passed a probe");
     assert!(simulation.ends[A].circuit.has_no_relay());
-    assert_eq!(simulation.ends[A].stranded, 1, "reported once");
+    assert_eq!(simulation.ends[A].stranded, 1, "should be reported only once");
     let back = simulation.now;
     simulation.relay(7).dead = [false; 2];
     simulation.run(ms(1_000));
@@ -547,7 +547,7 @@ fn failed_relay_is_not_a_candidate_until_a_later_probe_succeeds() {
     let (at, take) = simulation.ends[A].takes.last().unwrap();
     assert_eq!(take.reason, MoveReason::Recovered);
     assert!(take.path.after_silence, "the resend buffer is sent again");
-    assert!(at.duration_since(back) < ms(300), "quick probes while there is no relay: {:?}", at.duration_since(back));
+    assert!(at.duration_since(back) < ms(300), "probes should be fast without a relay: {:?}", at.duration_since(back));
 }
 
 #[test]
@@ -587,7 +587,7 @@ fn lost_session_fails_over_immediately() {
     simulation.event(A, Event::SessionLost { relay: NodeId(7) });
     assert_eq!(simulation.on(A), 8);
     simulation.run(ms(10));
-    assert_eq!(simulation.on(B), 8, "the move is announced also when idle");
+    assert_eq!(simulation.on(B), 8, "an idle circuit should also announce its move");
     assert_eq!(simulation.ends[B].takes.last().unwrap().1.reason, MoveReason::Followed);
 }
 
@@ -603,7 +603,7 @@ fn circuit_leaves_a_draining_relay_but_uses_it_as_a_last_resort() {
     assert_eq!((simulation.on(A), simulation.on(B)), (8, 8));
     simulation.kill(8);
     simulation.run(ms(500));
-    assert_eq!(simulation.on(A), 7, "better than none");
+    assert_eq!(simulation.on(A), 7, "the relay should be used as a last resort");
 }
 
 #[test]
@@ -616,7 +616,7 @@ fn move_to_a_faster_path_holds_data_for_the_latency_difference() {
     assert!(take.hold >= ms(10) && take.hold <= ms(20), "{:?}", take.hold);
     simulation.run(ms(100));
     assert_eq!(simulation.on(B), 8);
-    assert!(simulation.ends[B].takes.last().unwrap().1.hold >= ms(10), "both directions");
+    assert!(simulation.ends[B].takes.last().unwrap().1.hold >= ms(10), "both directions should hold data");
     simulation.event(A, Event::MoveTo { relay: NodeId(7), reason: MoveReason::Assigned });
     assert_eq!(simulation.ends[A].takes.last().unwrap().1.hold, Duration::ZERO);
 }
@@ -739,16 +739,16 @@ fn low_mtu_relay_is_a_last_resort() {
     simulation.ends[A].sends = true;
     simulation.run(Duration::from_secs(10));
     let channels = simulation.ends[A].circuit.channels(simulation.now);
-    assert!(channels[1].too_small && channels[1].candidate, "small probes prove it: {:?}", channels[1]);
+    assert!(channels[1].too_small && channels[1].candidate, "small probes should succeed: {:?}", channels[1]);
     assert_eq!(channels[1].carried_bytes, PATH_PROBE_SMALL_BYTES);
     simulation.event(A, Event::MoveTo { relay: NodeId(8), reason: MoveReason::Assigned });
-    assert_eq!(simulation.on(A), 7, "no assignment leads there");
+    assert_eq!(simulation.on(A), 7, "an assignment must not move to a low-MTU relay");
     simulation.kill(7);
     simulation.run(ms(500));
-    assert_eq!(simulation.on(A), 9, "8 is nearer but too small");
+    assert_eq!(simulation.on(A), 9, "8 is nearer but its MTU is too low");
     simulation.kill(9);
     simulation.run(ms(500));
-    assert_eq!(simulation.on(A), 8, "better than none");
+    assert_eq!(simulation.on(A), 8, "the relay should be used as a last resort");
 }
 
 #[test]
@@ -789,7 +789,7 @@ fn relay_that_forwards_only_probes_is_abandoned_and_penalized() {
     simulation.run(ms(50_000));
     assert!(is_penalized(&simulation));
     simulation.run(ms(30_000));
-    assert!(!is_penalized(&simulation), "it may have been repaired");
+    assert!(!is_penalized(&simulation), "the penalty should expire");
     // If there is no other relay, the circuit stays on the faulty one.
     let mut simulation = Simulation::new(&[(7, 1)]);
     simulation.run(ms(2_000));
@@ -821,7 +821,7 @@ fn failover_temporarily_duplicates_packets_to_the_old_relay() {
     simulation.run(ms(60));
     assert_eq!(simulation.on(A), 8);
     simulation.run(ms(2_000));
-    assert_eq!(simulation.ends[A].circuit.duplicate_path(), None, "it ends");
+    assert_eq!(simulation.ends[A].circuit.duplicate_path(), None, "duplication should stop");
     let mut simulation = Simulation::new(&[(7, 1), (8, 1)]);
     simulation.run(ms(2_000));
     simulation.ends[A].sends = true;

@@ -84,7 +84,7 @@ fn window_grows_with_the_read_rate() {
     assert_eq!(pair.size(&window), CREDIT_BYTES_FIRST);
     pair.exchange(&mut window, Duration::from_secs(100));
     for _ in 0..3 {
-        assert_eq!(pair.size(&window), CREDIT_BYTES_SLOW, "a burst of its socket earns nothing");
+        assert_eq!(pair.size(&window), CREDIT_BYTES_SLOW, "a socket burst must not grow the window");
         pair.exchange(&mut window, ROUND_TRIP);
     }
     for _ in 0..12 {

@@ -55,12 +55,12 @@ mod tests {
         let mut courtesy = WindowThrottle::new();
         let wanted = 4 << 20;
         for (what, all, delayed, kib) in [
-            ("what waited before the lane began", 5, 5, 4_096),
+            ("delays from before the lane opened", 5, 5, 4_096),
             ("messages without a queue", 9, 5, 4_096),
-            ("they wait", 10, 6, 2_048),
+            ("messages are delayed", 10, 6, 2_048),
             ("still", 11, 7, 1_024),
-            ("no more", 12, 7, 1_040),
-            ("they have ended", 12, 7, 3_104),
+            ("the delay ends", 12, 7, 1_040),
+            ("messages have stopped", 12, 7, 3_104),
         ] {
             courtesy.count(Messages { all, delayed });
             assert_eq!(courtesy.allow(wanted) >> 10, kib, "{what}");

@@ -84,9 +84,9 @@ mod tests {
             ("a fast path", 2_000_000, 5, u64::MAX),
             ("a queue of 2 s", 2_000_000, 2_000, 500_000),
             ("a flow with little to send", 100, 25, 500_000),
-            ("the queue of somebody else", 500_000, 4_000, LANE_IN_FLIGHT_BYTES_MIN),
-            ("it is gone", 250_000, 125, 1_000_000),
-            ("no time at all", 100, 0, u64::MAX),
+            ("a queue caused by other traffic", 500_000, 4_000, LANE_IN_FLIGHT_BYTES_MIN),
+            ("the queue has drained", 250_000, 125, 1_000_000),
+            ("zero delay", 100, 0, u64::MAX),
         ] {
             limit.sealed(now, 9, 0);
             now = now.saturating_add(Duration::from_millis(delay_ms));

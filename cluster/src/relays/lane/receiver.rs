@@ -166,11 +166,11 @@ mod tests {
     fn only_the_sender_can_complete_a_lane() {
         let cases: [(&str, &[Event], u64, bool); 6] = [
             ("the end comes last", &[Opened(30), END], 130, true),
-            ("it overtakes the records", &[END, Opened(10), Opened(20)], 130, true),
+            ("the end overtakes the records", &[END, Opened(10), Opened(20)], 130, true),
             ("an end of file is a loss", &[Opened(10), Broken], 110, false),
-            ("also after the end was announced", &[END, Opened(10), Broken], 110, false),
+            ("EOF after the end was announced", &[END, Opened(10), Broken], 110, false),
             ("the sender notices a loss", &[Opened(10), END, ABORT, Opened(20)], 110, true),
-            ("both do simultaneously", &[Opened(10), Broken, END, ABORT, Opened(20)], 110, true),
+            ("both ends detect the loss simultaneously", &[Opened(10), Broken, END, ABORT, Opened(20)], 110, true),
         ];
         for (name, events, received, is_complete) in cases {
             assert_eq!(run(events), Ok((vec![Send(Message::Received(received)), Disconnect], is_complete)), "{name}");

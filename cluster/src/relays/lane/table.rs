@@ -174,15 +174,15 @@ mod tests {
         let mut table = LaneTable::default();
         let second = Duration::from_secs(1);
         table.avoid(NOW, path(2, 9), second, String::new());
-        assert!(!table.avoid(NOW, path(2, 9), Duration::ZERO, String::new()), "and it is not shortened");
+        assert!(!table.avoid(NOW, path(2, 9), Duration::ZERO, String::new()), "the penalty must not be shortened");
         let choose = |now, relays: &[(u64, u64)]| {
             let round_trips = relays.iter().map(|(relay, ms)| (NodeId(*relay), Duration::from_millis(*ms))).collect();
             table.choose(now, [NodeId(1), NodeId(2)], Some(NodeId(7)), &round_trips).map(|relay| relay.0)
         };
-        assert_eq!(choose(NOW, &[(7, 10), (8, 12)]), Some(8), "not the circuit's");
-        assert_eq!(choose(NOW, &[(7, 10), (8, 30)]), Some(7), "unless others are far");
-        assert_eq!(choose(NOW, &[(2, 12), (8, 10)]), Some(2), "the peer itself");
-        assert_eq!(choose(NOW, &[(9, 10), (8, 30)]), None, "no detour");
+        assert_eq!(choose(NOW, &[(7, 10), (8, 12)]), Some(8), "should avoid the circuit's relay");
+        assert_eq!(choose(NOW, &[(7, 10), (8, 30)]), Some(7), "should share the relay if the others are far");
+        assert_eq!(choose(NOW, &[(2, 12), (8, 10)]), Some(2), "should prefer the peer's own relay");
+        assert_eq!(choose(NOW, &[(9, 10), (8, 30)]), None, "should not use a distant relay");
         assert_eq!(choose(NOW.saturating_add(second), &[(9, 10), (8, 30)]), Some(9));
     }
 }

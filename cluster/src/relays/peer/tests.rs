@@ -52,17 +52,17 @@ fn two() -> (Peer, CircuitId, CircuitId) {
     on(&mut peer, opened(OTHER, first));
     let effects = on_random(&mut peer, 78, spread(&[OTHER, RELAY], &[(first, RELAY, true)]));
     let [Effect::CircuitAdd { circuit: second }, Effect::ChannelOpen { relay: OTHER, .. }] = effects[..] else {
-        panic!("it begins on its assigned relay: {effects:?}")
+        panic!("expected to start on the assigned relay: {effects:?}")
     };
     assert_eq!(incarnation_of(first), incarnation_of(second));
     let [Effect::ChannelAdd { relay: OTHER, .. }, Effect::Dial { .. }, Effect::ChannelOpen { relay: RELAY, .. }] =
         on(&mut peer, opened(OTHER, second))[..]
     else {
-        panic!("the other channels are requested when it has begun there")
+        panic!("expected the other channels to be requested next")
     };
     on(&mut peer, opened(RELAY, second));
     let up = [Effect::Up { circuit: second, connection: 6 }];
-    assert_eq!(on(&mut peer, Event::Connected { circuit: second, connection: 6 }), up, "nothing ends");
+    assert_eq!(on(&mut peer, Event::Connected { circuit: second, connection: 6 }), up, "no circuit should close");
     let both = spread(&[OTHER, RELAY], &[(first, RELAY, true), (second, OTHER, false)]);
     assert_eq!(on(&mut peer, both), []);
     (peer, first, second)
@@ -143,9 +143,9 @@ fn the_higher_node_accepts_circuits_of_one_incarnation_of_the_dialler() {
     on(&mut peer, Event::Connected { circuit: first, connection: 5 });
     on(&mut peer, offer(second));
     let effects = on(&mut peer, Event::Connected { circuit: second, connection: 6 });
-    assert_eq!(effects, [Effect::Up { circuit: second, connection: 6 }], "both serve");
+    assert_eq!(effects, [Effect::Up { circuit: second, connection: 6 }], "both circuits should be in use");
     on(&mut peer, offer(newer));
-    assert!(peer.circuits[&first].serves(), "the old ones serve until the new one is established");
+    assert!(peer.circuits[&first].serves(), "old circuits stay in use until the new one is up");
     let effects = on(&mut peer, Event::Connected { circuit: newer, connection: 7 });
     let removed = |effect: &Effect| matches!(effect, Effect::CircuitRemove { .. });
     assert_eq!(effects.iter().filter(|effect| removed(effect)).count(), 2, "{effects:?}");
@@ -176,10 +176,14 @@ fn circuit_without_a_relay_times_out_unless_a_relay_returns() {
     let (mut peer, circuit) = connected();
     let wait = [Effect::StartTimer { timer: Timer::Stranded(circuit), after_ms: 60_000 }];
     assert_eq!(on(&mut peer, Event::NoRelay { circuit, wait_ms: 60_000 }), wait);
-    assert_eq!(on(&mut peer, Event::NoRelay { circuit, wait_ms: 60_000 }), [], "the first wait counts");
+    assert_eq!(
+        on(&mut peer, Event::NoRelay { circuit, wait_ms: 60_000 }),
+        [],
+        "a second event must not restart the timer"
+    );
     on(&mut peer, Event::Rerouted { circuit });
     assert_eq!(on(&mut peer, Event::Timer(Timer::Stranded(circuit))), []);
-    assert_eq!(on(&mut peer, Event::NoRelay { circuit, wait_ms: 60_000 }), wait, "and starts over");
+    assert_eq!(on(&mut peer, Event::NoRelay { circuit, wait_ms: 60_000 }), wait, "the timer should restart");
     let effects = on(&mut peer, Event::Timer(Timer::Stranded(circuit)));
     assert!(effects.iter().any(|effect| matches!(effect, Effect::CircuitRemove { .. })), "{effects:?}");
 }
@@ -212,7 +216,7 @@ fn an_offer_that_arrives_before_its_session_is_accepted() {
     let effects = on(&mut peer, Event::Timer(timer));
     assert!(
         matches!(effects[..], [Effect::CircuitRemove { .. }]),
-        "what was never established leaves nothing: {effects:?}"
+        "an unestablished circuit should leave no state: {effects:?}"
     );
 }
 
@@ -225,7 +229,7 @@ fn a_refused_channel_is_requested_again() {
     let timer = Timer::Channel(RELAY, circuit);
     assert!(matches!(effects[..], [Effect::StartTimer { timer: started, .. }] if started == timer));
     assert_eq!(on(&mut peer, Event::Timer(timer)), [Effect::ChannelOpen { relay: RELAY, circuit }]);
-    assert_eq!(on(&mut peer, Event::Timer(timer)), [], "it is already in progress");
+    assert_eq!(on(&mut peer, Event::Timer(timer)), [], "the request is already in progress");
 }
 
 #[test]
@@ -262,7 +266,7 @@ fn each_assigned_relay_gets_a_circuit_of_its_own() {
     let busy = [(first, RELAY, true), (second, RELAY, true)];
     let effects = on_random(&mut peer, 79, spread(&[RELAY, third], &busy));
     assert!(matches!(effects[..], [Effect::CircuitAdd { .. }, Effect::ChannelOpen { .. }]), "{effects:?}");
-    assert_eq!(on(&mut peer, spread(&[RELAY, third], &busy)), [], "it is already in progress");
+    assert_eq!(on(&mut peer, spread(&[RELAY, third], &busy)), [], "the request is already in progress");
 }
 
 // A relay that was briefly down gets its circuit back, even though nothing else changed.
@@ -272,7 +276,7 @@ fn an_assigned_relay_that_returns_gets_a_circuit_again() {
     on(&mut peer, Event::RelayDown { relay: OTHER });
     let circuits = [(first, RELAY, true), (second, RELAY, false)];
     let surplus = [Effect::StartTimer { timer: Timer::Surplus(second), after_ms: 60_000 }];
-    assert_eq!(on(&mut peer, spread(&[OTHER, RELAY], &circuits)), surplus, "there is no session");
+    assert_eq!(on(&mut peer, spread(&[OTHER, RELAY], &circuits)), surplus, "the relay has no session");
     let effects = on(&mut peer, Event::RelayUp { relay: OTHER });
     assert_eq!(effects.last(), Some(&Effect::Move { circuit: second, relay: OTHER }));
 }
@@ -299,7 +303,7 @@ fn an_empty_surplus_circuit_closes_after_a_minute() {
     let (mut peer, first, second) = two();
     let alone = |busy| spread(&[RELAY], &[(first, RELAY, true), (second, OTHER, busy)]);
     let timer = Timer::Surplus(second);
-    assert_eq!(on(&mut peer, alone(true)), [], "it carries flows");
+    assert_eq!(on(&mut peer, alone(true)), [], "the circuit still has flows");
     assert_eq!(on(&mut peer, alone(false)), [Effect::StartTimer { timer, after_ms: 60_000 }]);
     assert_eq!(on(&mut peer, alone(true)), []);
     assert_eq!(on(&mut peer, Event::Timer(timer)), [], "a flow opened in the meantime");
@@ -316,7 +320,7 @@ fn an_empty_surplus_circuit_closes_after_a_minute() {
     for circuits in [[(first, OTHER, false)], [(first, RELAY, false)]] {
         on(&mut peer, spread(&[], &circuits));
         on(&mut peer, Event::Timer(Timer::Surplus(first)));
-        assert!(peer.is_usable(), "one stays open");
+        assert!(peer.is_usable(), "the last circuit should stay open");
     }
 }
 
@@ -347,7 +351,11 @@ fn circuits_and_channels_of_a_pair_are_bounded() {
     assert_eq!(channels, 64);
     let spare = peer.circuits[&first].channels.keys().copied().find(|relay| *relay != RELAY).unwrap();
     on(&mut peer, Event::RelayDown { relay: spare });
-    assert_eq!(peer.circuits[&first].channels.len(), CHANNELS_OF_A_CIRCUIT_MAX, "another takes its place");
+    assert_eq!(
+        peer.circuits[&first].channels.len(),
+        CHANNELS_OF_A_CIRCUIT_MAX,
+        "another relay should replace the lost one"
+    );
 }
 
 // Any member can fetch a recording, and recordings get shared.
@@ -377,6 +385,9 @@ fn recording_redacts_tokens_and_still_replays() {
         circuit,
         tokens: ChannelTokens { outgoing: ChannelToken(1), incoming: ChannelToken(2) },
     };
-    assert_eq!(read.turns[1].effects, [added], "equal tokens stay equal");
-    assert!(codec::encode(&recording).windows(8).any(|part| part == secret.0.to_le_bytes()), "other bytes hold them");
+    assert_eq!(read.turns[1].effects, [added], "redaction should preserve token equality");
+    assert!(
+        codec::encode(&recording).windows(8).any(|part| part == secret.0.to_le_bytes()),
+        "the unredacted encoding should contain the token"
+    );
 }

@@ -69,7 +69,7 @@ fn policy(version: u64, routes: &[(u64, u64, u64, u64)]) -> Event {
 /// Builds the policy for a draining relay, whose deadline is `ends_ms` after the start.
 fn draining(version: u64, ends_ms: u64) -> Event {
     let Event::Policy { cluster, version, issued, ends, mut policy } = policy(version, &[(1, 1, 2, 3)]) else {
-        unreachable!("it makes a policy")
+        unreachable!("expected a policy event")
     };
     policy.drain = Some(Drain { version, since: WallTime(WALL), ends: WallTime(WALL + ends_ms), audited: false });
     Event::Policy { cluster, version, issued, ends, policy }
@@ -209,7 +209,7 @@ fn done() -> NodeResponse {
 fn codes(effects: Vec<Effect>) -> Vec<Code> {
     let code = |response| match response {
         NodeResponse::Refused(refusal) => refusal.code,
-        other => panic!("not refused: {other:?}"),
+        other => panic!("expected a rejection, got {other:?}"),
     };
     Fixture::responses(effects).into_iter().map(code).collect()
 }
@@ -289,14 +289,14 @@ fn draining_relay_rejects_new_work_and_eventually_disconnects() {
     };
     let effects = fixture.on(draining(8, 2_000));
     assert_eq!(effects, [notified(12, 8, true), notified(11, 8, true)]);
-    assert_eq!(fixture.on(draining(9, 2_000)), [], "notified once");
+    assert_eq!(fixture.on(draining(9, 2_000)), [], "nodes should be notified only once");
     assert_eq!(codes(fixture.admit(1)), [code::RELAY_DRAINING]);
     fixture.connect(13, NodeId(4));
     let effects = fixture.ask(13, hello(1), GrantVerification::Absent);
     assert_eq!(effects[0], notified(13, 9, true), "later sessions are notified too");
     fixture.hear(&[11, 12, 13]);
     assert_eq!(fixture.wait(1_750), []);
-    assert_eq!(fixture.relay.channels.len(), 1, "a last resort until then");
+    assert_eq!(fixture.relay.channels.len(), 1, "the channel should stay open until the deadline");
     let effects = fixture.wait(250);
     assert!(effects.iter().any(|effect| matches!(effect, Effect::SwitchClose { .. })), "{effects:?}");
     assert!(fixture.relay.channels.is_empty());
@@ -338,7 +338,7 @@ fn rejects_a_revoked_route_that_is_still_in_the_policy() {
         "later sessions are notified too"
     );
     fixture.on(policy(12, &[(1, 1, 2, 3)]));
-    assert_eq!(codes(fixture.admit(1)), [code::POLICY_MISMATCH], "an older policy restores no route");
+    assert_eq!(codes(fixture.admit(1)), [code::POLICY_MISMATCH], "an older policy must not restore the route");
 }
 
 // A compromised control node revoked a live route, using a version so high that no later entry reaches it. Once that
@@ -484,7 +484,11 @@ fn sweep_pings_only_idle_sessions_and_runs_at_the_earliest_deadline() {
     let stranger = Event::Connected { connection: 13, node: NodeId(9), public: [9; 32] };
     assert_eq!(fixture.timed(stranger), []);
     fixture.ask(13, hello(1), GrantVerification::Absent);
-    assert_eq!(fixture.relay.next_sweep.duration_since(fixture.now), Duration::from_millis(250), "a request waits");
+    assert_eq!(
+        fixture.relay.next_sweep.duration_since(fixture.now),
+        Duration::from_millis(250),
+        "a request is pending"
+    );
     for connection in [11, 12, 13] {
         fixture.on(Event::Disconnected { connection, reason: "gone".to_owned() });
     }

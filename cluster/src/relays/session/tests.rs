@@ -36,7 +36,7 @@ fn closed_session_reconnects_and_reregisters_its_endpoints() {
         [Effect::Register { link: LinkId(1), generation: Generation(2), .. }]
     ));
     on(&mut session, Event::Registered { connection: 1, link: LinkId(1), generation: Generation(2), refusal: None });
-    assert_eq!(on(&mut session, Event::Endpoints { wanted }), [], "the same again asks for nothing");
+    assert_eq!(on(&mut session, Event::Endpoints { wanted }), [], "unchanged endpoints need no request");
 
     let effects = on(&mut session, Event::Closed { connection: 1, reason: "timed out".into() });
     assert!(matches!(&effects[..], [Effect::Down { .. }, Effect::StartTimer { timer: Timer::Retry, .. }]));
@@ -143,7 +143,11 @@ fn disconnects_from_an_unresponsive_relay() {
 #[test]
 fn revocations_are_forwarded_to_a_relay_that_has_not_applied_them() {
     let mut session = up();
-    assert_eq!(on(&mut session, Event::Revocations { version: Version(9) }), [], "its policy has them");
+    assert_eq!(
+        on(&mut session, Event::Revocations { version: Version(9) }),
+        [],
+        "the relay's policy includes the revocations"
+    );
     let effects = on(&mut session, Event::Revocations { version: Version(12) });
     assert!(matches!(effects[..], [Effect::StartTimer { timer: Timer::ForwardRevocations, after_ms: 2_000..=10_000 }]));
     let mut notified = session.clone();
@@ -159,7 +163,7 @@ fn revocations_are_forwarded_to_a_relay_that_has_not_applied_them() {
     let fetch = [Effect::Applied { version: Version(20) }, Effect::FetchRevocations { connection: 1 }];
     assert_eq!(on(&mut session, newer), fetch);
     on(&mut session, Event::Closed { connection: 1, reason: "gone".into() });
-    assert_eq!(session.applied, Version(0), "the next session reports it again");
+    assert_eq!(session.applied, Version(0), "the applied version should reset with the session");
 }
 
 // The goodbye is sent once, and nothing is dialed afterward.

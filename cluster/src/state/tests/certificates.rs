@@ -155,13 +155,13 @@ fn only_one_order_runs_at_a_time_even_if_its_node_dies() {
     let mut fleet = Fleet::with_acme();
     let first = fleet.begin_order(SHOP);
     assert_eq!(fleet.code(begin("blog.test")), code::VERSION_CHANGED);
-    assert!(matches!(fleet.next_step(1), Step::Abandon { .. }), "the node itself knows that it has restarted");
+    assert!(matches!(fleet.next_step(1), Step::Abandon { .. }), "a restarted node should abandon its order");
     let ends = WallTime(START).after(ORDER_LEASE);
     assert_eq!(fleet.next_step(2), Step::Wait(Some(ends)));
     fleet.at = ends.0;
-    let Step::Abandon { order, failure } = fleet.next_step(2) else { panic!("the order stays") };
+    let Step::Abandon { order, failure } = fleet.next_step(2) else { panic!("the order should still exist") };
     fleet.done(advance(order, Progress::Failed(failure)));
-    assert_eq!(fleet.code(begin(SHOP)), code::VERSION_CHANGED, "it is not due yet");
+    assert_eq!(fleet.code(begin(SHOP)), code::VERSION_CHANGED, "the retry is not due yet");
     fleet.at += 5_000;
     assert_eq!(fleet.next_step(2), Step::Order { host: SHOP.to_owned() });
     let second = fleet.begin_order(SHOP);
@@ -243,7 +243,7 @@ fn forced_removal_includes_hostnames_the_node_no_longer_serves() {
     assert_eq!(exposed(&fleet), ["blog.test", SHOP]);
     fleet.done(of_certificates(CertificateAction::Renew { host: SHOP.to_owned() }));
     fleet.issue(SHOP, 3, 90 * DAY);
-    assert_eq!(exposed(&fleet), ["blog.test"], "the node has never had the new key");
+    assert_eq!(exposed(&fleet), ["blog.test"], "the node never had the new key");
 }
 
 #[test]
@@ -262,7 +262,7 @@ fn a_retired_account_is_kept_until_the_next_order_has_deactivated_it() {
     fleet.done(advance(order, Progress::Account(sealed(2, 99))));
     assert_eq!(account(&fleet), (Some(2), false));
     fleet.done(enable("https://other.test/dir"));
-    assert_eq!(account(&fleet), (None, false), "another authority never sees the key");
+    assert_eq!(account(&fleet), (None, false), "the key must not be sent to another CA");
 }
 
 #[test]
@@ -303,7 +303,7 @@ fn crashing_leader_backs_off_once_the_ca_has_accepted_its_order() {
         if is_accepted {
             fleet.done(advance(order, Progress::Accepted));
         }
-        let Step::Abandon { order, failure } = fleet.next_step(1) else { panic!("the order stays") };
+        let Step::Abandon { order, failure } = fleet.next_step(1) else { panic!("the order should still exist") };
         fleet.done(advance(order, Progress::Failed(failure)));
         (fleet.state.certificates.due(SHOP).0 - fleet.at) / 1_000
     });

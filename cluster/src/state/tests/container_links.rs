@@ -75,15 +75,15 @@ fn workload_hosts_consume_its_links_without_listening() {
     let workloads = &seen.workloads.workloads;
     let replica = workloads[&name("web")].replica.clone().unwrap();
     assert_eq!(replica.links, [(name("api"), 81), (name("db"), 5432)].into());
-    assert!(workloads.contains_key(&name("api")), "it knows whom to ask where api runs");
+    assert!(workloads.contains_key(&name("api")), "the node needs api's placement");
     assert_eq!(fleet.seen_by(1).links[&LinkId(1)].listen.as_deref(), Some("127.0.0.1:15432"));
-    assert!(!fleet.seen_by(2).links.contains_key(&LinkId(1)), "a node that cannot run it gets nothing");
+    assert!(!fleet.seen_by(2).links.contains_key(&LinkId(1)), "a node that cannot run web gets no link");
 
     fleet.done(Action::LinkRetarget { link: LinkId(1), target_address: "127.0.0.1:6000".to_owned() });
     fleet.done(fleet.put("web", container(&[3, 4], &[("db", None)])));
     let after = fleet.seen_by(3).workloads.workloads[&name("web")].replica.clone().unwrap();
-    assert_eq!(after.links, [(name("db"), 5432)].into(), "the port stays when the target's changes");
-    assert_eq!(after.version, replica.version, "nothing restarts");
+    assert_eq!(after.links, [(name("db"), 5432)].into(), "the port should not follow the target's port");
+    assert_eq!(after.version, replica.version, "the replica must not restart");
     assert_eq!(fleet.consumers(to_api), nodes(&[]));
 
     fleet.done(Action::Capability(WorkloadAction::Drain { node: NodeId(3), is_drained: true }.into()));
@@ -120,7 +120,7 @@ fn container_link_must_resolve_to_one_target_with_a_port() {
         (process, code::WORKLOAD_INVALID, "uses the host network"),
     ] {
         let outcome = fleet.apply(FIRST, workload_add("web", spec));
-        let refusal = outcome.refusal().unwrap_or_else(|| panic!("not refused: {words}"));
+        let refusal = outcome.refusal().unwrap_or_else(|| panic!("not rejected: {words}"));
         assert!(refusal.code == expected && format!("{refusal:?}").contains(words), "{words}: {refusal:?}");
     }
 

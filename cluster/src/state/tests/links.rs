@@ -28,7 +28,7 @@ fn link_update_revokes_the_route_only_if_the_target_changes() {
     }
     let change = set(&[(1, "localhost:5432"), (3, "0.0.0.0:5432")], &[], None);
     let done = fleet.done(change.clone());
-    assert_eq!(fleet.done(change), done, "the same again changes nothing");
+    assert_eq!(fleet.done(change), done, "repeating the action should change nothing");
     assert_eq!(fleet.code(link("third", spec(&[(1, "[::1]:5432")], 4))), code::LISTEN_TAKEN);
     let refused = fleet.apply(FIRST, Action::NodeRemove { node: NodeId(3) });
     assert!(refused.refusal().unwrap().hint.ends_with("postroad link set db --no-from web-1"));

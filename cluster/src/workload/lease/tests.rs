@@ -150,7 +150,7 @@ fn a_stopped_workload_gets_no_new_promise() {
     assert_eq!(
         decide(&mut voter, 2, Ask { revision: 2, is_first: false, ..ask(ME, 5) }),
         Reply::Yes,
-        "it stops automatically"
+        "the holder may renew while it stops"
     );
     assert_eq!(decide(&mut voter, 2, Ask { revision: 3, ..ask(ME, 6) }), Reply::Behind);
     let started = LeasePolicy { revision: 3, wanted: Wanted::OnlyOn(OTHER), ..policy() };
@@ -166,9 +166,13 @@ fn a_stopped_workload_gets_no_new_promise() {
 fn voter_rejects_unknown_nodes_unbounded_spans_and_the_maximum_epoch() {
     let mut voter = Voter::new(VoteRecord::new(policy()), 7, at(0));
     let renewal = |node| Ask { is_first: false, ..ask(node, 5) };
-    assert_eq!(decide(&mut voter, 0, renewal(NodeId(9))), Reply::Closed, "a stranger");
-    assert_eq!(decide(&mut voter, 0, Ask { span: Duration::MAX, ..ask(ME, 5) }), Reply::Closed, "for ever");
-    assert_eq!(decide(&mut voter, 0, ask(ME, u64::MAX)), Reply::Closed, "the last epoch");
+    assert_eq!(decide(&mut voter, 0, renewal(NodeId(9))), Reply::Closed, "an unknown node must be rejected");
+    assert_eq!(
+        decide(&mut voter, 0, Ask { span: Duration::MAX, ..ask(ME, 5) }),
+        Reply::Closed,
+        "an unbounded span must be rejected"
+    );
+    assert_eq!(decide(&mut voter, 0, ask(ME, u64::MAX)), Reply::Closed, "the maximum epoch must be rejected");
     assert_eq!(decide(&mut voter, 0, ask(ME, 5)), Reply::Yes);
 }
 
@@ -231,7 +235,7 @@ fn last_candidate_eventually_claims_the_lease() {
         now += after;
         number = next;
     }
-    panic!("it only looks");
+    panic!("the candidate never claimed the lease");
 }
 
 /// Returns a node that requested its first epoch at 1 s, and that epoch.
@@ -265,7 +269,7 @@ fn holding() -> (Claimant, Epoch) {
     let effects = answer(&mut node, 1_100, VOTERS[1], epoch, Reply::Yes);
     let until = at(1_000).saturating_add(Terms::FAST.usable());
     let deadline = Deadline { until, grace: Terms::FAST.grace, kill: Terms::FAST.kill };
-    assert_eq!(effects[0], claimant::Effect::Start { epoch, deadline }, "it counts from when it asked");
+    assert_eq!(effects[0], claimant::Effect::Start { epoch, deadline }, "the deadline counts from the request");
     (node, epoch)
 }
 
@@ -328,7 +332,7 @@ fn failing_replica_restarts_locally_then_yields_to_other_nodes() {
         let effects = on(&mut node, 2_000 + attempt, claimant::Event::Gone { epoch, cause: Cause::Exited });
         if attempt == 2 {
             assert_eq!(effects[0], claimant::Effect::SayEnded { epoch });
-            assert_eq!(node.waits_until, at(2_002 + 16_000), "others get their turn");
+            assert_eq!(node.waits_until, at(2_002 + 16_000), "the node should yield to other nodes");
             return;
         }
         assert_eq!(effects, [claimant::Effect::Write { epoch: epoch.next() }]);
@@ -378,14 +382,14 @@ fn keeper_stops_the_replica_before_the_deadline_without_renewals() {
 
 #[test]
 fn a_node_serves_its_replica_only_while_no_other_can_have_started() {
-    assert!(!asking().0.may_serve(at(1_001)), "no majority has promised yet");
+    assert!(!asking().0.may_serve(at(1_001)), "no quorum has promised yet");
     let (node, epoch) = holding();
     assert!(node.may_serve(at(4_900)));
-    assert!(!node.may_serve(at(5_000)), "its keeper stops the replica, or will when the host wakes");
+    assert!(!node.may_serve(at(5_000)), "the replica must not serve past its deadline");
 
     let mut restarted = Claimant::new(ME, policy(), epoch, 0);
     on(&mut restarted, 2_000, claimant::Event::Found { epoch });
-    assert!(!restarted.may_serve(at(2_000)), "no majority has responded since the node started");
+    assert!(!restarted.may_serve(at(2_000)), "no quorum has responded since the node started");
 }
 
 // A single relay cannot redirect consumers, regardless of what it reports.

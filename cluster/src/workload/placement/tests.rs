@@ -45,7 +45,7 @@ fn serving() -> (Placement, Epoch) {
     assert_eq!(started, [Effect::Start { epoch, replica }, Effect::Report]);
     assert!(!node.serves());
     on(&mut node, 0, Event::Checked { epoch, accepts: false });
-    assert!(!node.serves(), "it gets no connections before it accepts them");
+    assert!(!node.serves(), "the replica must not serve before it is ready");
     assert_eq!(on(&mut node, 0, Event::Checked { epoch, accepts: true })[0], Effect::Report);
     assert!(node.serves() && !node.report().is_empty);
     (node, epoch)
@@ -79,7 +79,7 @@ fn av20_a_replica_drains_before_it_stops() {
 fn new_program_replaces_the_old_one_in_rollout_order() {
     let (mut node, epoch) = serving();
     let later = PlacementView { oldest: Version(7), ..view(8) };
-    assert_eq!(on(&mut node, 10, changed(later)), [], "others are replaced first");
+    assert_eq!(on(&mut node, 10, changed(later)), [], "older replicas are replaced first");
     on(&mut node, 20, changed(view(8)));
     let number = node.timer;
     on(&mut node, 25, Event::Timer { number });
@@ -121,7 +121,7 @@ fn restart_delay_applies_from_the_first_failure() {
     let effects = on(&mut node, 500, Event::Gone { epoch });
     assert_eq!(effects, [Effect::TimerAfter { number: node.timer, after: Duration::from_secs(20) }]);
     slow.replica.reloaded = Version(9);
-    assert_eq!(on(&mut node, 501, changed(slow)), [], "an order to reload is no reason to start sooner");
+    assert_eq!(on(&mut node, 501, changed(slow)), [], "a reload must not shorten the restart delay");
 }
 
 // A restarted node keeps its replica, whether or not it can reach any other node.
@@ -132,7 +132,7 @@ fn rediscovered_replica_keeps_running_unless_outdated() {
     let effects = on(&mut node, 0, Event::Found { epoch, version: Version(7) });
     assert_eq!(effects, [Effect::Report]);
     assert_eq!(on(&mut node, 0, changed(view(7))), []);
-    assert!(node.serves(), "without a pause");
+    assert!(node.serves(), "the replica should keep serving");
     let mut node = Placement::new(view(7), Epoch(0));
     on(&mut node, 0, Event::Found { epoch, version: Version(6) });
     assert_eq!(node.phase, Phase::Draining { epoch });
@@ -153,7 +153,7 @@ const fn prepared(version: u64) -> Event {
 fn overlapping() -> (Placement, Epoch, Epoch) {
     let (mut node, old) = serving();
     let new = Epoch((8 << 32) + 1);
-    assert_eq!(on(&mut node, 10, changed(deployment(8, true))), [], "nothing happens before the image is there");
+    assert_eq!(on(&mut node, 10, changed(deployment(8, true))), [], "nothing should start before the image is pulled");
     assert_eq!(on(&mut node, 11, prepared(8)), [Effect::SetAside { epoch: old }, write(new, 8)]);
     assert!(node.serves());
     on(&mut node, 11, Event::Written { epoch: new });

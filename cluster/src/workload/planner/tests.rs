@@ -155,7 +155,7 @@ fn voters_change_one_at_a_time_after_a_safe_delay() {
     let record = fleet.record();
     record.lease.voters.insert(VoterId(4));
     record.lease.revision = 2;
-    assert_eq!(fleet.after(41, &[3], 1, HELD), None, "promises of before may still run");
+    assert_eq!(fleet.after(41, &[3], 1, HELD), None, "earlier promises may still be valid");
     assert_eq!(fleet.after(2, &[3], 1, HELD), Some(Change::VoterRemoved(VoterId(3))));
 
     // A draining relay is replaced immediately, and with five relays, all of them vote.
@@ -178,11 +178,11 @@ fn workload_fails_back_to_the_preferred_node() {
     let mut record = workload(1..=3);
     record.spec.policy.failback_delay_seconds = Some(300);
     let mut fleet = Fleet::new(3, 3, record.clone());
-    assert_eq!(fleet.after(1_000, &[], 1, HELD), None, "it is there");
+    assert_eq!(fleet.after(1_000, &[], 1, HELD), None, "the workload is already on the preferred node");
     assert_eq!(fleet.after(290, &[1], 2, HELD), None);
-    assert_eq!(fleet.after(300, &[], 2, HELD), None, "it has just come back");
+    assert_eq!(fleet.after(300, &[], 2, HELD), None, "the node has only just returned");
     assert_eq!(fleet.after(2, &[], 2, HELD), Some(Change::Returned(NodeId(1))));
-    assert_eq!(fleet.after(1_700, &[], 2, HELD), None, "a node that fails again and again moves it rarely");
+    assert_eq!(fleet.after(1_700, &[], 2, HELD), None, "failback to a flapping node should be delayed");
     assert_eq!(fleet.after(101, &[], 2, HELD), Some(Change::Returned(NodeId(1))));
 
     // A node that has just died is not considered healthy.
@@ -240,15 +240,19 @@ fn workload_without_a_node_list_may_run_on_any_node() {
 fn voters_confirm_a_stop_and_a_targeted_start_falls_back_to_any_node() {
     let mut fleet = Fleet::new(3, 4, workload(1..=3));
     fleet.record().lease.wanted = Wanted::Stopped;
-    assert_eq!(fleet.after(100, &[], 1, HELD), None, "it runs");
-    assert_eq!(fleet.after(20, &[2, 3], 1, Duration::ZERO), None, "the others may have promised something");
+    assert_eq!(fleet.after(100, &[], 1, HELD), None, "the replica is still running");
+    assert_eq!(fleet.after(20, &[2, 3], 1, Duration::ZERO), None, "the unreachable voters may have made promises");
     assert_eq!(fleet.after(20, &[3], 1, Duration::ZERO), Some(Change::StopProved { last: Some(NodeId(1)) }));
 
     let mut fleet = Fleet::new(3, 4, workload(1..=3));
     fleet.record().lease.wanted = Wanted::OnlyOn(NodeId(2));
     assert_eq!(fleet.after(100, &[], 1, HELD), None, "the last replica is still stopping");
     assert_eq!(fleet.after(12, &[], 1, Duration::ZERO), None);
-    assert_eq!(fleet.after(1, &[], 1, Duration::ZERO), Some(Change::AnyNode), "it has not come up there");
+    assert_eq!(
+        fleet.after(1, &[], 1, Duration::ZERO),
+        Some(Change::AnyNode),
+        "the replica did not start on the target node"
+    );
     let mut fleet = Fleet::new(3, 4, workload(1..=3));
     fleet.record().lease.wanted = Wanted::OnlyOn(NodeId(2));
     assert_eq!(fleet.after(1, &[], 2, HELD), Some(Change::AnyNode));

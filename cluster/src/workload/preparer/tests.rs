@@ -259,7 +259,7 @@ fn original_is_taken_over_once_the_host_is_ready_and_before_the_replica_starts()
     fixture.see(view(&[1], Some(OriginalOrder::TakeOver))).run(10, missing_image(None));
     assert_eq!(fixture.times(&original(), false), [0_u64; 0]);
     fixture.run(12, |job, _| Some(if *job == original() { delayed() } else { well(job) }));
-    assert!(!fixture.may_start(1), "its restart policy may still be on");
+    assert!(!fixture.may_start(1), "the original's restart policy may still be enabled");
     assert_eq!(fixture.preparer.findings.originals[&web()].problem.as_deref(), Some("away"));
     assert!(fixture.run_successfully(13).may_start(1));
     assert!(fixture.see(view(&[1], Some(OriginalOrder::Keep))).may_start(1));

@@ -245,15 +245,15 @@ mod tests {
     #[test]
     fn trial_fails_on_a_significantly_higher_error_rate() {
         for (case, before, baseline, tried, fails) in [
-            ("every response", (0, 30), (0, 0), (5, 5), true),
+            ("every response fails", (0, 30), (0, 0), (5, 5), true),
             ("too few to tell", (0, 500), (0, 0), (4, 4), false),
-            ("nothing else was seen", (0, 0), (0, 0), (6, 6), true),
-            ("nothing else was seen, and some errors may be normal", (0, 0), (0, 0), (20, 100), false),
+            ("no baseline", (0, 0), (0, 0), (6, 6), true),
+            ("no baseline, and some errors may be normal", (0, 0), (0, 0), (20, 100), false),
             ("one path in ten", (0, 500), (0, 200), (10, 100), true),
-            ("as many as ever", (100, 500), (0, 0), (25, 100), false),
+            ("the error rate is unchanged", (100, 500), (0, 0), (25, 100), false),
             ("a rare error", (0, 500), (0, 0), (5, 125), false),
-            ("it mends nothing", (50, 50), (0, 0), (50, 50), false),
-            ("the database fails for all", (0, 500), (20, 20), (10, 10), false),
+            ("already failing before the trial", (50, 50), (0, 0), (50, 50), false),
+            ("the database fails for all replicas", (0, 500), (20, 20), (10, 10), false),
             ("old errors are forgotten", (900, 900), (0, 40), (20, 20), true),
         ] {
             let mut ingress = Ingress::default();

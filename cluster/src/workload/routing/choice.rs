@@ -202,20 +202,24 @@ mod tests {
             replica
         };
         let table: [(&str, Vec<Replica>, &[u64]); 14] = [
-            ("chance during a trial", vec![on_trial(1, 0, 9), on_trial(2, 5, 1), on_trial(3, 0, 4)], &[2, 3, 1]),
-            ("the own one hangs", vec![silent(1, 1), refused(2, 10), with(3, 9)], &[3, 2, 1]),
-            ("all are slow", vec![silent(1, 9), silent(2, 1)], &[2, 1]),
-            ("it has failed this request", vec![Replica { was_tried: true, ..with(1, 0) }, refused(2, 10)], &[2, 1]),
-            ("there is none", vec![], &[]),
-            ("the own one, however busy", vec![with(2, 0), with(1, 99)], &[1, 2]),
-            ("the own one may not serve", vec![unreachable(1), with(2, 9)], &[2]),
+            ("random order during a trial", vec![on_trial(1, 0, 9), on_trial(2, 5, 1), on_trial(3, 0, 4)], &[2, 3, 1]),
+            ("the local replica hangs", vec![silent(1, 1), refused(2, 10), with(3, 9)], &[3, 2, 1]),
+            ("all replicas are slow", vec![silent(1, 9), silent(2, 1)], &[2, 1]),
+            (
+                "a replica already failed this request",
+                vec![Replica { was_tried: true, ..with(1, 0) }, refused(2, 10)],
+                &[2, 1],
+            ),
+            ("no replicas", vec![], &[]),
+            ("the local replica, however busy", vec![with(2, 0), with(1, 99)], &[1, 2]),
+            ("the local replica may not serve", vec![unreachable(1), with(2, 9)], &[2]),
             ("the fewest connections", vec![with(2, 5), with(3, 1), with(4, 3)], &[3, 4, 2]),
-            ("chance among equals", vec![Replica { chance: 9, ..with(2, 1) }, with(3, 1)], &[3, 2]),
-            ("one without a circuit is tried late", vec![unreachable(2), with(3, 9)], &[3, 2]),
-            ("one that has just refused is tried last", vec![refused(2, 10), unreachable(3), with(4, 9)], &[4, 3, 2]),
-            ("so is the own one", vec![refused(1, 10), with(2, 9)], &[2, 1]),
+            ("ties are broken randomly", vec![Replica { chance: 9, ..with(2, 1) }, with(3, 1)], &[3, 2]),
+            ("a replica without a circuit is tried later", vec![unreachable(2), with(3, 9)], &[3, 2]),
+            ("a replica that just refused is tried last", vec![refused(2, 10), unreachable(3), with(4, 9)], &[4, 3, 2]),
+            ("a local replica that just refused is tried last", vec![refused(1, 10), with(2, 9)], &[2, 1]),
             ("an old refusal does not count", vec![with(2, 1), refused(3, 9)], &[3, 2]),
-            ("all have refused", vec![refused(2, 10), refused(1, 10)], &[1, 2]),
+            ("all replicas have refused", vec![refused(2, 10), refused(1, 10)], &[1, 2]),
         ];
         for (case, replicas, expected) in table {
             let found: Vec<u64> = order(NodeId(1), at(10), replicas).into_iter().map(|node| node.0).collect();
@@ -237,12 +241,12 @@ mod tests {
         let waits: Vec<_> = (0..8).map(|round| refuse(&mut load, round * 100)).collect();
         assert_eq!(waits, [1, 2, 4, 8, 16, 32, 60, 60]);
         load.failed(at(700));
-        assert_eq!(avoided_for(&load, 700), 60, "a failed request shortens no wait");
+        assert_eq!(avoided_for(&load, 700), 60, "a failed request must not shorten the backoff");
         load.failed(at(900));
         assert_eq!(avoided_for(&load, 900), 1);
         load.served();
         assert_eq!(refuse(&mut load, 1_000), 1);
-        assert_eq!([(); 8].map(|()| refuse(&mut load, 1_000)), [1; 8], "these were in flight concurrently");
+        assert_eq!([(); 8].map(|()| refuse(&mut load, 1_000)), [1; 8], "concurrent failures should count once");
     }
 
     // A client that aborts does not clear the suspicion, but a response does.
@@ -289,7 +293,7 @@ mod tests {
         let mut absences = Absences::default();
         for look in 1..40 {
             let used = [(node, look % LOST_AFTER_CHECKS == 0)].into();
-            assert_eq!(absences.look(&used, &replicas, true), [], "a node that comes back is counted again");
+            assert_eq!(absences.look(&used, &replicas, true), [], "a returning node's count should reset");
         }
     }
 }

@@ -180,8 +180,8 @@ mod tests {
         assert!(RequestAttempts::is_repeatable("PUT", true) && !RequestAttempts::is_repeatable("POST", true));
         let request =
             |tries| RequestAttempts { began: MonotonicTime(0), tries, unanswered: tries, is_repeatable: true };
-        assert!(!request(2).is_repeated(MonotonicTime(1), Unanswered, true), "it may be what crashes the program");
-        assert!(!request(5).is_repeated(MonotonicTime(1), Unsent, true), "five replicas failed it");
-        assert!(!request(1).is_repeated(MonotonicTime(10_000_000_000), Unsent, true), "its client waited too long");
+        assert!(!request(2).is_repeated(MonotonicTime(1), Unanswered, true), "the request may be crashing the program");
+        assert!(!request(5).is_repeated(MonotonicTime(1), Unsent, true), "the request already failed on five replicas");
+        assert!(!request(1).is_repeated(MonotonicTime(10_000_000_000), Unsent, true), "the client has waited too long");
     }
 }

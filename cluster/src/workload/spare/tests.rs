@@ -88,18 +88,26 @@ fn play(all: &SparesView, misses: Misses) -> Vec<(u64, u64)> {
 fn one_spare_replaces_each_replica_that_a_majority_cannot_reach_for_long_enough() {
     type Steps = &'static [(u64, u64)];
     let cases: [(&str, Misses, Steps); 11] = [
-        ("nobody is missed", |_, _, _| Some(&[]), &[]),
+        ("all replicas are reachable", |_, _, _| Some(&[]), &[]),
         ("one replica is lost", |_, _, _| Some(&[1]), &[(8, 16)]),
         ("one voter is down too", |_, voter, _| (voter > 0).then_some(&[1_u64][..]), &[(8, 16)]),
         ("both replicas are lost", |_, _, _| Some(&[1, 2]), &[(8, 16), (9, 19)]),
-        ("the second one later", |second, _, _| Some(if second < 10 { &[1] } else { &[1, 2] }), &[(8, 16), (9, 29)]),
+        (
+            "the second replica is lost later",
+            |second, _, _| Some(if second < 10 { &[1] } else { &[1, 2] }),
+            &[(8, 16), (9, 29)],
+        ),
         ("one voter lies", |_, voter, _| Some(if voter == 0 { &[1, 2] } else { &[] }), &[]),
-        ("each voter misses another", |_, voter, _| Some([&[1_u64][..], &[2], &[]][voter]), &[]),
+        ("the voters disagree", |_, voter, _| Some([&[1_u64][..], &[2], &[]][voter]), &[]),
         ("the node keeps returning", |second, _, _| Some(if second % 14 == 0 { &[] } else { &[1] }), &[]),
         ("the spares reach a minority", |_, voter, _| (voter == 0).then_some(&[1_u64, 2][..]), &[]),
-        ("they were cut off", |second, _, _| (!(5..30).contains(&second)).then_some(&[1_u64][..]), &[(8, 46)]),
         (
-            "the stand-in is lost",
+            "the spares were partitioned",
+            |second, _, _| (!(5..30).contains(&second)).then_some(&[1_u64][..]),
+            &[(8, 46)],
+        ),
+        (
+            "the active spare is lost",
             |second, _, spare| if second < 20 { Some(&[1]) } else { (spare == 9).then_some(&[1_u64, 8][..]) },
             &[(8, 16), (9, 39)],
         ),
@@ -115,20 +123,20 @@ fn one_spare_replaces_each_replica_that_a_majority_cannot_reach_for_long_enough(
 fn voter_grants_one_vote_per_replica_that_it_cannot_reach() {
     let mut voter = voter(SpareVotes::default(), view());
     for (what, event, stand_ins) in [
-        ("the node is there", asked(8, claim(&[1]), &[], false), &[][..]),
-        ("a leader hears the relay", asked(8, claim(&[1]), &[1], true), &[]),
-        ("it is no spare", asked(7, claim(&[1]), &[1], false), &[]),
-        ("it has never had a vote", asked(8, SpareRequest::Keep, &[], false), &[]),
+        ("the node is reachable", asked(8, claim(&[1]), &[], false), &[][..]),
+        ("the relay reaches a leader", asked(8, claim(&[1]), &[1], true), &[]),
+        ("the claimant is not a spare", asked(7, claim(&[1]), &[1], false), &[]),
+        ("the spare never had a vote", asked(8, SpareRequest::Keep, &[], false), &[]),
         ("the first claim", asked(8, claim(&[1]), &[1], false), &[8]),
-        ("a second one for that replica", asked(9, claim(&[1]), &[1, 2], false), &[8]),
-        ("a look as a consumer", asked(8, SpareRequest::Look, &[1], false), &[8]),
+        ("a second claim for the same replica", asked(9, claim(&[1]), &[1, 2], false), &[8]),
+        ("a read-only request", asked(8, SpareRequest::Look, &[1], false), &[8]),
         ("the votes were split", asked(8, SpareRequest::Wait, &[1], false), &[]),
-        ("so the other one may try", asked(9, claim(&[1]), &[1], false), &[9]),
+        ("the other spare can now claim", asked(9, claim(&[1]), &[1], false), &[9]),
     ] {
         on(&mut voter, event);
         assert_eq!(voter.stand_ins, nodes(stand_ins), "{what}");
     }
-    assert_eq!(voter.report().voted, nodes(&SPARES), "a vote that was given back is no proof");
+    assert_eq!(voter.report().voted, nodes(&SPARES), "a released vote should still be reported");
 }
 
 #[test]
@@ -146,5 +154,5 @@ fn voter_persists_votes_before_responding_or_reporting() {
     assert_eq!(restarted.stand_ins, nodes(&[8]));
     let mut outdated = voter(SpareVotes { revision: 6, ..voted }, view());
     on(&mut outdated, asked(9, claim(&[1]), &[1], false));
-    assert!(outdated.stand_ins.is_empty(), "its snapshot is older than what it has reported");
+    assert!(outdated.stand_ins.is_empty(), "the snapshot is older than the voter's report");
 }

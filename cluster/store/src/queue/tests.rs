@@ -76,7 +76,7 @@ fn full_queue_rejects_node_writes_and_blocks_log_appends() {
     });
     disk.shut(false);
     appending.join().unwrap();
-    assert_eq!(appended.load(Ordering::SeqCst), total, "it waited and lost nothing");
+    assert_eq!(appended.load(Ordering::SeqCst), total, "every blocked append should complete");
     assert_eq!(databases.log.last().unwrap().map(|(index, _)| index), Some(total as u64 - 1));
     databases.node.write(put(1, 3)).unwrap();
     assert_eq!(databases.node.get(Table::Promise, &[1]).unwrap(), Some(vec![1; 3]));

@@ -96,7 +96,11 @@ fn restore_blocks_other_restores_moves_and_releases() {
     let busy = Err(code::DATA_CHANGE_IN_PROGRESS);
     let release = || RestoreAction::Release([(B, WallTime(5))].into());
     let mut fixture = restoring(&[A, B], copy_on(B));
-    assert_eq!(order(&mut fixture, RestoreAction::Begin(copy_on(B))), Ok(()), "the same order is a repetition");
+    assert_eq!(
+        order(&mut fixture, RestoreAction::Begin(copy_on(B))),
+        Ok(()),
+        "repeating the order should be idempotent"
+    );
     assert_eq!(order(&mut fixture, RestoreAction::Begin(copy_on(A))), busy);
     assert_eq!(fixture.order(MoveTo(B)), busy);
     assert_eq!(order(&mut fixture, release()), busy);

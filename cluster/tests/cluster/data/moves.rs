@@ -87,7 +87,7 @@ fn commands_during_a_move_are_rejected_or_coordinated_with_it() {
     assert_eq!(fixture.put(container(&[A, B, C], &["db", "new"])), busy);
     update(&mut fixture, "2").unwrap();
     fixture.until(20, |fixture| fixture.step() == Some(ChangeStep::Stopping));
-    assert!(fixture.record().history.is_proven(2), "the update ended first");
+    assert!(fixture.record().history.is_proven(2), "the update should finish first");
     assert_eq!(update(&mut fixture, "3"), busy);
     for order in [Restart, Stop, Start, Stop] {
         fixture.order(order).unwrap();

@@ -61,7 +61,7 @@ fn the_old_owner_keeps_its_data_until_it_is_discarded() {
         fixture.host(A).reach = Reachability::Down;
         fixture.data(Discard(A)).unwrap();
         fixture.run(60);
-        assert_eq!(fixture.ownership().standby, None, "no copy goes where an order is still to be heard");
+        assert_eq!(fixture.ownership().standby, None, "a node with a pending order must not be the standby");
         fixture.host(A).reach = Reachability::Up;
         fixture.until(20, |fixture| fixture.hosts[&A].data.copy.is_some() && fixture.ownership().standby == Some(A));
         assert!(fixture.ownership().replaced.is_empty() && fixture.ownership().discarding.is_empty());
@@ -134,7 +134,7 @@ fn automatic_promotion_respects_promote_after_and_max_loss() {
     let cases: [(&str, Scenario, bool); 7] = [
         ("the owner dies", |fixture| die(fixture, 0), true),
         (
-            "it was the leader",
+            "the owner was the leader",
             |fixture| {
                 die(fixture, 5);
                 fixture.elect();
@@ -142,7 +142,7 @@ fn automatic_promotion_respects_promote_after_and_max_loss() {
             true,
         ),
         (
-            "a new leader cannot know since when it is dead",
+            "a new leader does not know when the owner died",
             |fixture| {
                 die(fixture, 100);
                 fixture.elect();
@@ -150,16 +150,16 @@ fn automatic_promotion_respects_promote_after_and_max_loss() {
             false,
         ),
         (
-            "it reboots",
+            "the owner reboots",
             |fixture| {
                 die(fixture, 115);
                 fixture.host(A).reach = Reachability::Up;
             },
             false,
         ),
-        ("it still holds its lease", |fixture| fixture.host(A).reach = Reachability::Cut, false),
+        ("the owner still holds its lease", |fixture| fixture.host(A).reach = Reachability::Cut, false),
         (
-            "it has written on, unheard and without copies",
+            "the owner kept writing while partitioned, with no copies",
             |fixture| {
                 fixture.host(A).reach = Reachability::Cut;
                 fixture.host(B).fault = Some(Fault::Full);

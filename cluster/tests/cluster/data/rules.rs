@@ -168,7 +168,7 @@ fn rejects_rollback_to_data_left_on_another_node() {
 
     let mut moved = Fixture::running(container(&[A, B], &["db", "old"]));
     moved.put(container(&[A, B], &["db"])).unwrap();
-    assert_eq!(moved.record().data_roots().len(), 2, "a failed update would return to both");
+    assert_eq!(moved.record().data_roots().len(), 2, "a rollback would need both data roots");
     moved.run(20);
     moved.order(MoveTo(B)).unwrap();
     moved.until(10, |fixture| fixture.runner() == Some(B));

@@ -45,7 +45,7 @@ impl Tracer {
                 Ok(_) => {}
                 Err(error) if error.to_string() == READ_AGAIN => self.unfinished += 1,
                 Err(error) => {
-                    panic!("{} refuses the tracer's values after {:?}: {error}", type_name::<T>(), self.words)
+                    panic!("{} rejects the tracer's values after {:?}: {error}", type_name::<T>(), self.words)
                 }
             }
             self.words.clear();
@@ -53,7 +53,7 @@ impl Tracer {
                 return;
             }
         }
-        panic!("{} has variants without end", type_name::<T>());
+        panic!("{} has too many variants to trace", type_name::<T>());
     }
 
     /// Starts the line of a type, and returns the fields of the enclosing type.

@@ -91,7 +91,7 @@ mod tests {
             ("halving the window has no effect", [150, 160], [900, 400], 150),
             ("a standing queue", [150, 110], [900, 630], 20),
             ("a queue that drains", [150, 21], [60, 10], 20),
-            ("a long queue of somebody else", [2_000, 2_100], [20, 30], 750),
+            ("a long queue caused by other traffic", [2_000, 2_100], [20, 30], 750),
         ] {
             let mut delay = QueueDelay::new();
             delay.is_late(start, Duration::from_millis(20));
@@ -114,14 +114,14 @@ mod tests {
             ("a queue", 1, 300, true),
             ("slowing down has helped", 9, 200, false),
             ("the uplink is a satellite now", 10, 600, true),
-            ("not for long yet", 19, 600, true),
+            ("just under ten seconds", 19, 600, true),
             ("for ten seconds", 20, 600, true),
-            ("that is the path", 21, 800, false),
-            ("a long queue of somebody else", 22, 2_000, true),
-            ("it stays", 40, 2_000, true),
-            ("and is never accepted", 41, 2_000, true),
+            ("the delay becomes the baseline", 21, 800, false),
+            ("a long queue caused by other traffic", 22, 2_000, true),
+            ("an excessive delay", 40, 2_000, true),
+            ("an excessive delay never becomes the baseline", 41, 2_000, true),
             ("the cable is back", 42, 20, false),
-            ("a queue there", 43, 300, true),
+            ("a queue on the cable", 43, 300, true),
         ] {
             let found = delay.is_late(start + Duration::from_secs(second), Duration::from_millis(round_trip_ms));
             assert_eq!(found, is_late, "{what}");

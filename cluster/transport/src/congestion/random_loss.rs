@@ -77,7 +77,7 @@ mod tests {
             loss.acknowledged(1_400, WINDOW, (Duration::from_millis(now_ms), base));
             assert_eq!(loss.is_random_loss(1_400), is_excused, "{now_ms} ms after {base_ms} ms");
             loss.acknowledged(1_400, WINDOW, (base, base));
-            assert!(loss.is_random_loss(1_400), "the queue is gone");
+            assert!(loss.is_random_loss(1_400), "the queue has drained");
         }
     }
 }

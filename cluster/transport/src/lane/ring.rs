@@ -181,6 +181,6 @@ mod tests {
             records += 1;
         }
         assert!(records > 16_000 && ring.used_bytes() == LANE_WINDOW_BYTES_MIN, "{records}");
-        assert_eq!(ring.rewind(150), Err(Violation), "no record begins there");
+        assert_eq!(ring.rewind(150), Err(Violation), "the offset is not a record boundary");
     }
 }

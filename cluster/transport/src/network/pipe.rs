@@ -121,12 +121,12 @@ mod tests {
         let mut second = pool.take(make).unwrap();
         assert!(pool.take(make).is_none());
         drop(first);
-        assert!(pool.take(|| panic!("the returned one is reused")).is_some());
+        assert!(pool.take(|| panic!("the returned pipe should be reused")).is_some());
         second.filled(3);
         drop(second);
-        assert_eq!(pool.0.lock().idle.len(), 1, "the one with bytes in it was closed");
+        assert_eq!(pool.0.lock().idle.len(), 1, "the non-empty pipe should be closed");
         let both = [pool.take(make), pool.take(make)];
-        assert!(both.iter().all(Option::is_some), "its slot is free again");
+        assert!(both.iter().all(Option::is_some), "the closed pipe's slot should be free");
     }
 
     #[test]

@@ -190,12 +190,12 @@ async fn datagrams_blocked_by_full_socket_are_sent_once_it_is_writable() {
     let bench = Bench::new().await;
     let refused = bench.drive(0..200);
     assert_eq!(refused, 50, "at most one send is buffered");
-    assert_eq!(bench.drive(refused..200), refused, "quinn is told to wait as long as the socket is full");
+    assert_eq!(bench.drive(refused..200), refused, "quinn should block while the socket is full");
     assert_eq!(bench.narrow.numbers(), []);
     bench.drain();
     // No time passes, because batched datagrams are not paced like datagrams that are resent after an outage.
     assert_eq!(bench.drive(refused..200), 200);
-    assert_eq!(bench.narrow.numbers(), (0..200).collect::<Vec<_>>(), "in order, nothing lost and nothing twice");
+    assert_eq!(bench.narrow.numbers(), (0..200).collect::<Vec<_>>(), "datagrams were lost, duplicated or reordered");
     let status = bench.socket.status(KEY).unwrap();
     assert_eq!((status.counters.sent, status.counters.dropped, status.counters.resent), (200, 0, 0));
 }

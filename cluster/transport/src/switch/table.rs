@@ -362,8 +362,8 @@ mod tests {
         let admitted = table.admit(7, address(1), 2, 200, at(1)).unwrap();
         assert_eq!((admitted.destination.address, admitted.token_out), (address(2), 8));
         assert!(!passes(&mut table, 9, address(1), at(1)));
-        assert!(!passes(&mut table, 7, address(3), at(1)), "a stolen token from elsewhere");
-        assert!(!passes(&mut table, 8, address(2), at(1)), "the token of the other direction");
+        assert!(!passes(&mut table, 7, address(3), at(1)), "a token from another address must be rejected");
+        assert!(!passes(&mut table, 8, address(2), at(1)), "the other direction's token must be rejected");
         assert_eq!((table.drops.unknown_token, table.drops.wrong_source), (2, 1));
         let counters = table.counters();
         assert_eq!((counters.sessions[&A].packets_in, counters.sessions[&B].bytes_out), (2, 200));
@@ -384,15 +384,26 @@ mod tests {
         let here = address(1);
         let there = address(9);
         let else_where = address(8);
-        assert_eq!(table.check_session_address(A, here, Challenge(1), at(0)), None, "nothing new");
+        assert_eq!(
+            table.check_session_address(A, here, Challenge(1), at(0)),
+            None,
+            "a known address needs no challenge"
+        );
         let dialled = Some(IpAddr::from([10, 0, 0, 7]));
         table.session_dialled(A, dialled);
         let moved = Destination { address: there, dialled };
         assert_eq!(table.check_session_address(A, there, Challenge(2), at(10)), Some((moved, Challenge(2))));
-        assert_eq!(table.check_session_address(A, else_where, Challenge(3), at(200)), None, "too soon for another");
-        assert!(!table.confirm_session_address(A, Challenge(3), at(200)), "that one was never sent");
-        assert!(!table.confirm_session_address(B, Challenge(2), at(200)), "another session's");
-        assert!(!passes(&mut table, 7, there, at(200)) && passes(&mut table, 7, here, at(200)), "not trusted yet");
+        assert_eq!(
+            table.check_session_address(A, else_where, Challenge(3), at(200)),
+            None,
+            "challenges should be rate limited"
+        );
+        assert!(!table.confirm_session_address(A, Challenge(3), at(200)), "this challenge was never sent");
+        assert!(!table.confirm_session_address(B, Challenge(2), at(200)), "the challenge belongs to another session");
+        assert!(
+            !passes(&mut table, 7, there, at(200)) && passes(&mut table, 7, here, at(200)),
+            "the new address is not trusted yet"
+        );
         assert!(table.confirm_session_address(A, Challenge(2), at(200)));
         assert!(!table.confirm_session_address(A, Challenge(2), at(200)), "once");
         assert!(passes(&mut table, 7, there, at(201)) && passes(&mut table, 7, here, at(5_199)));

@@ -282,7 +282,7 @@ mod tests {
         put(&outbox, &[0x42; 30], None);
         let sent = outbox.lock().clone();
         assert_eq!(received(&sent), [(vec![0x40; 250], 100), ([vec![0x41; 100], vec![0x42; 30]].concat(), 100)]);
-        assert_eq!(first_packet(&sent[..5]), Ok(None), "it is not complete");
+        assert_eq!(first_packet(&sent[..5]), Ok(None), "the packet is incomplete");
         assert_eq!((first_packet(&[0, 1, 0x40]), first_packet(&[0xff, 0xff, 1])), (Err(Malformed), Err(Malformed)));
     }
 

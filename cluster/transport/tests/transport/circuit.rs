@@ -49,7 +49,7 @@ async fn transfer_of_8_mib_survives_two_relay_failures() {
     let stall = arrivals.stall(killed[0].1);
     assert!(stall < Duration::from_millis(100), "{stall:?}");
     let moved = moves(&mut world, 0);
-    assert_eq!(moved.len(), 2, "one move each, no flapping: {moved:?}");
+    assert_eq!(moved.len(), 2, "expected one move per failure: {moved:?}");
     assert!(moved.iter().all(|(reason, _, replayed)| *reason == MoveReason::AckTimeout && *replayed > 0), "{moved:?}");
     assert!(moves(&mut world, 1).iter().all(|(reason, ..)| *reason == MoveReason::Followed));
     let status = world.status(0, circuit.id);
@@ -221,7 +221,7 @@ async fn relay_failure_with_full_windows_loses_no_data() {
         pause(round * 20).await;
         go.send(()).unwrap();
         for task in tasks {
-            tokio::time::timeout(Duration::from_secs(5), task).await.expect("data moves again").unwrap();
+            tokio::time::timeout(Duration::from_secs(5), task).await.expect("the transfer should resume").unwrap();
         }
     }
 }
@@ -457,15 +457,15 @@ fn connection_is_queried_without_holding_the_circuit_lock() {
     let (done, finished) = std::sync::mpsc::channel();
     std::thread::spawn(move || {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build();
-        let asked = runtime.expect("a runtime").block_on(async {
+        let asked = runtime.expect("the runtime should build").block_on(async {
             let world = World::new(1, Duration::from_millis(1));
             let socket = std::sync::Arc::clone(&world.nodes[0].socket);
             let key = CircuitKey { peer: NodeId(2), circuit: CircuitId(9) };
             let spec = CircuitSpec { key, me: NodeId(1), packet_bytes: 1_436 };
-            let destination = socket.circuit_add(spec).expect("there is capacity");
+            let destination = socket.circuit_add(spec).expect("the socket should have capacity");
             let asked = std::sync::Arc::new(std::sync::atomic::AtomicUsize::new(0));
             let stats = AsksBack(std::sync::Arc::downgrade(&socket), key, std::sync::Arc::clone(&asked));
-            socket.circuit_connected(key, std::sync::Arc::new(stats), &[7; 32]).expect("it was added");
+            socket.circuit_connected(key, std::sync::Arc::new(stats), &[7; 32]).expect("the workload exists");
             for _ in 0..10 {
                 let transmit = quinn::udp::Transmit {
                     destination,
@@ -474,7 +474,7 @@ fn connection_is_queried_without_holding_the_circuit_lock() {
                     segment_size: None,
                     src_ip: None,
                 };
-                quinn::AsyncUdpSocket::try_send(&*socket, &transmit).expect("it is dropped or sent");
+                quinn::AsyncUdpSocket::try_send(&*socket, &transmit).expect("the send should not fail");
                 pause(100).await;
             }
             asked.load(std::sync::atomic::Ordering::Relaxed)

@@ -123,7 +123,7 @@ async fn reset_is_propagated_to_the_other_end() {
             ends[end].reset_both();
             pause(50).await;
             let got = ends[1 - end].read_all().await;
-            assert_eq!(got.unwrap_err().kind(), io::ErrorKind::ConnectionReset, "never a clean end");
+            assert_eq!(got.unwrap_err().kind(), io::ErrorKind::ConnectionReset, "a reset must not look like EOF");
             let mut results = Vec::new();
             for pump in pumps {
                 results.push(pump.await.unwrap());
@@ -154,7 +154,7 @@ async fn data_before_eof_is_delivered_after_sender_is_gone() {
             }
             ends[sender].leave(pattern(0, length), true);
             pause(70_000).await;
-            assert!(pumps[sender].is_finished(), "the sender's node keeps nothing: {case}");
+            assert!(pumps[sender].is_finished(), "the sending node should keep no state: {case}");
             if loses_circuit {
                 circuit.connections[sender].close(1_u32.into(), b"gone");
                 pause(1_000).await;
@@ -293,7 +293,7 @@ async fn early_data_is_resent_in_full_after_failed_attempt() {
             ahead.rewind();
             let (mut send, _recv) = circuit.connections[0].open_bi().await.unwrap();
             let run = tokio::time::timeout(Duration::from_millis(50), ahead.run(&mut tcp, &mut send, &counters));
-            assert!(run.await.is_err(), "it runs until it is dropped");
+            assert!(run.await.is_err(), "the task should run until it is dropped");
             let _ = send.reset(9_u32.into());
         }
         ahead.rewind();
@@ -313,7 +313,7 @@ async fn early_data_is_resent_in_full_after_failed_attempt() {
             }
         }
         assert!(came[0] == b'!' && came[1..] == pattern(3, length)[..]);
-        assert_eq!(counters.sent_bytes(), length as u64, "counted once");
+        assert_eq!(counters.sent_bytes(), length as u64, "resent bytes should be counted once");
         drop(writing.await.unwrap());
         pumping.abort();
     }

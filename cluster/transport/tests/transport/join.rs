@@ -374,7 +374,7 @@ fn unauthenticated_peer_can_send_only_limited_data() {
         let control = world.node(1, &[Role::Control], &[Protocol::Control, Protocol::Join]);
         let secret = JoinSecret::generate(&*world.entropy);
         let mut joining = joining(&world, "10.0.7.1:1", &[control.address], &secret);
-        let JoinClaim::Token { enrolment, .. } = &mut joining.options.claim else { panic!("it has a token") };
+        let JoinClaim::Token { enrolment, .. } = &mut joining.options.claim else { panic!("expected a token claim") };
         enrolment.advertised = Some("x".repeat(1 << 20));
         let (joined, stranger) = tokio::join!(join(joining.options), control.endpoint.accept());
         assert!(joined.is_err() && matches!(stranger, Some(InboundPeer::Joiner(_))));

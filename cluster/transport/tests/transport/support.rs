@@ -165,7 +165,7 @@ pub struct FabricSocket {
 
 impl UdpSocket for FabricSocket {
     fn try_send(&self, transmit: &Transmit<'_>) -> io::Result<()> {
-        assert!(transmit.contents.len() <= 65_507, "a larger send fails");
+        assert!(transmit.contents.len() <= 65_507, "the datagram is too large for UDP");
         assert_eq!(transmit.destination.is_ipv4(), self.address.is_ipv4(), "the address family must match the socket");
         let mut net = self.fabric.lock();
         let direction = net.directions.get(&(self.address, transmit.destination)).copied().unwrap_or(net.usual);
@@ -482,7 +482,7 @@ pub fn transfer(circuit: &TestCircuit, from: usize, total: usize, chunk: usize) 
         let mut recv = receiver.accept_uni().await.unwrap();
         let mut arrivals = Arrivals { total: 0, times: Vec::new() };
         while let Some(part) = recv.read_chunk(usize::MAX, true).await.unwrap() {
-            assert_eq!(part.bytes[..], pattern(arrivals.total, part.bytes.len())[..], "bytes exact");
+            assert_eq!(part.bytes[..], pattern(arrivals.total, part.bytes.len())[..], "the received bytes differ");
             arrivals.total += part.bytes.len();
             arrivals.times.push(Instant::now());
         }

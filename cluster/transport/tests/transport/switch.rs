@@ -123,7 +123,7 @@ async fn unknown_senders_get_no_response() {
     send(&stranger, address(9), &[1; 10], 10);
     let (sent, _) = bench.fabric.sends();
     pause(50).await;
-    assert_eq!(bench.fabric.sends().0, sent, "the switch sent nothing");
+    assert_eq!(bench.fabric.sends().0, sent, "the switch must not respond");
     let drops = bench.switch.counters().drops;
     assert_eq!((drops.wrong_source, drops.unknown_token, drops.malformed), (2, 1, 1));
     assert!(receive(&stranger).await.is_empty());

@@ -170,7 +170,11 @@ impl ProjectEngine for Access {
     fn write_finished(&self, _workload: Name, root: DataRoot, finished: Finished) -> EngineFuture<()> {
         let data = self.engines.truth().data.clone();
         if self.network.is_current() {
-            data.set_finished(self.host, &root, serde_json::to_vec(&finished).expect("a map of texts is JSON"));
+            data.set_finished(
+                self.host,
+                &root,
+                serde_json::to_vec(&finished).expect("a string map serializes to JSON"),
+            );
         }
         Box::pin(ready(Ok(())))
     }

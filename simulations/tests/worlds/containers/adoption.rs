@@ -88,7 +88,7 @@ fn original_without_lease_never_runs_concurrently_with_clone() {
         let known = record(&world);
         let spec = Box::new(WorkloadSpec { on: vec![a], ..known.spec });
         change(&world, WorkloadAction::Put { name: api(), spec, changed: Some(known.changed) }).await;
-        expect(&world, "it has moved", 60, || {
+        expect(&world, "the workload has moved", 60, || {
             assert!(replicas(&world).len() <= 1);
             replicas(&world) == [(host(A), "v1".to_owned())]
         })
@@ -117,7 +117,7 @@ fn nothing_starts_while_original_has_no_keeper() {
         );
         world.fabric.heal();
         world.engines.fail(host(B), None);
-        expect(&world, "the queued stop is proven", 90, || record(&world).stopped.is_some()).await;
+        expect(&world, "the queued stop is confirmed", 90, || record(&world).stopped.is_some()).await;
         assert_eq!((replicas(&world), containers(&world, B).len()), (vec![], 1));
         assert_invariants(&world);
     });
@@ -172,7 +172,11 @@ fn clones_replace_originals_stopped_or_removed_before_adoption() {
             kept.retain(|container| before.iter().any(|original| original.id == container.id));
             let kept: Vec<_> =
                 kept.iter().map(|container| (container.pid(), container.restart_policy.as_str())).collect();
-            assert_eq!(kept, [(before[0].pid(), "no"), (None, "no")][..2 - removed], "what ran still runs");
+            assert_eq!(
+                kept,
+                [(before[0].pid(), "no"), (None, "no")][..2 - removed],
+                "running containers should keep running"
+            );
             assert_invariants(&world);
         });
     }
@@ -191,7 +195,7 @@ fn restart_policy_is_restored_if_workload_is_removed_before_adoption() {
         assert_eq!(state(&world), AdoptionState::Adopting);
 
         change(&world, WorkloadAction::Remove { name: api(), is_vouched: true }).await;
-        until("the original is as it was", seconds(30), || containers(&world, B) == before).await;
+        until("the original is restored", seconds(30), || containers(&world, B) == before).await;
         world.fabric.heal();
         sleep(seconds(30)).await;
         assert_eq!((containers(&world, B), containers(&world, A)), (before, vec![]));
@@ -226,9 +230,9 @@ fn av50_spare_is_reported_only_once_it_can_take_over() {
             let containers = is_adopted.then(|| world.engines.run_original(host(AMS), &api(), &program));
             let original = containers.map(|containers| Original { node: on[0], name: api().to_string(), containers });
             add(&world, WorkloadSpec { program, on: on.into(), ..WorkloadSpec::default() }, original).await;
-            until("a spare is named", seconds(30), || names_a_spare(&world)).await;
+            until("a spare is reported", seconds(30), || names_a_spare(&world)).await;
             world.crash(AMS);
-            until("it takes over", seconds(30), || replicas(&world) == [(host(FRA), "v1".to_owned())]).await;
+            until("the spare takes over", seconds(30), || replicas(&world) == [(host(FRA), "v1".to_owned())]).await;
         });
     }
 }

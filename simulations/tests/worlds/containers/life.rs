@@ -35,7 +35,7 @@ fn id(world: &World, service: &str) -> String {
 /// Waits until the project is serving, and checks that it still has the same containers.
 async fn returns(world: &World, before: &[String], after: &str) {
     let runs = || pid(world, "web").is_some() && pid(world, "worker").is_some();
-    expect(world, &format!("it runs after {after}"), 120, runs).await;
+    expect(world, &format!("the workload runs after {after}"), 120, runs).await;
     sleep(seconds(20)).await;
     assert_eq!(lost_during(world, sleep(seconds(1))).await, [], "after {after}");
     assert_eq!(ids(world), before, "after {after}");
@@ -43,7 +43,7 @@ async fn returns(world: &World, before: &[String], after: &str) {
 
 async fn stop(world: &World) {
     order(world, ReplicaOrder::Stop).await;
-    expect(world, "it has stopped", 60, || replicas(world).is_empty()).await;
+    expect(world, "the workload has stopped", 60, || replicas(world).is_empty()).await;
     sleep(seconds(40)).await;
     assert_eq!(replicas(world), []);
 }
@@ -153,7 +153,7 @@ fn one_off_started_before_lease_keeps_running_until_lease_ends() {
             CommandRequest { words: vec!["/bin/sleep".to_owned(), "3600".to_owned()], ..CommandRequest::default() };
         let command = workloads.run_one_off(&api(), request).await.unwrap();
         gain_lease(&world).await;
-        assert!(timeout(seconds(70), command.control.ended()).await.is_err(), "it was stopped");
+        assert!(timeout(seconds(70), command.control.ended()).await.is_err(), "the command should still be running");
         cut(&world, A, &[AMS, FRA, PAR, EDGE, B], true);
         runs_only(&world, B, "v1", 15).await;
         assert_invariants(&world);
@@ -170,7 +170,7 @@ fn persistent_containers_never_restart_under_a_lease() {
         delay_a_restart(&world).await;
         cut(&world, A, &[AMS, FRA, PAR, EDGE, B], true);
         runs_only(&world, B, "v1", 15).await;
-        expect(&world, "the late start meets the closed gate", 30, || world.engines.gated_starts() > 0).await;
+        expect(&world, "the late start is blocked by the gate", 30, || world.engines.gated_starts() > 0).await;
         world.fabric.heal();
         sleep(seconds(10)).await;
         order(&world, ReplicaOrder::MoveTo(world.hosts[A].id.unwrap())).await;

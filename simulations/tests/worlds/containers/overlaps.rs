@@ -116,7 +116,7 @@ async fn visit(network: SimNetwork) -> Option<String> {
 async fn answers(world: &World, version: &str) {
     let began = Instant::now();
     while visit(client(world)).await.as_deref() != Some(version) {
-        assert!(began.elapsed() < seconds(60), "{version} does not answer: {:?}", containers(world, A));
+        assert!(began.elapsed() < seconds(60), "{version} does not respond: {:?}", containers(world, A));
         sleep(ms(100)).await;
     }
 }
@@ -247,7 +247,7 @@ fn a_rollback_or_a_second_update_during_the_trial_returns_to_the_old_container()
                 sleep(seconds(1)).await;
                 set(&world, shape.good("v3")).await;
                 let has_ended = || {
-                    assert!(shape.running(&world).len() <= 2, "a third version runs");
+                    assert!(shape.running(&world).len() <= 2, "more than two versions are running");
                     record(&world).history.is_proven(4)
                 };
                 expect(&world, "the second update is proven", 120, has_ended).await;
@@ -325,7 +325,7 @@ fn both_versions_stop_before_another_host_starts() {
         let world = Shape::Adopted.project(106).await;
         Shape::Adopted.overlap(&world).await;
         cut(&world, A, &[AMS, FRA, PAR, EDGE, B], true);
-        expect(&world, "the other host runs it", 15, || {
+        expect(&world, "the workload runs on the other host", 15, || {
             containers(&world, B).iter().any(|container| container.pid().is_some())
         })
         .await;

@@ -55,13 +55,13 @@ fn a_reload_waits_for_containers_that_are_being_started() {
         expect(&world, "the next container is created", 30, || containers(&world, A).len() == 2).await;
         let new = containers(&world, A)[1].id.clone();
         sleep(ms(100)).await;
-        let deferred = world.reload(A).await.expect_err("the engine answers no start");
+        let deferred = world.reload(A).await.expect_err("the engine should not respond to the start");
         assert!(deferred.contains("the containers of api are being started"), "{deferred}");
 
         world.engines.fail(host(A), None);
         world.reload(A).await.expect("the start ends while the reload waits");
         settles(&world, RolloutState::Done, 2).await;
-        expect(&world, "only that container is left", 30, || {
+        expect(&world, "only the new container is left", 30, || {
             containers(&world, A).iter().map(|container| &container.id).eq([&new])
         })
         .await;

@@ -50,7 +50,7 @@ fn a_worker_restarts_and_is_updated_while_the_site_loses_no_request() {
             assert_eq!(lost_during(&world, Box::pin(changes)).await, [], "{policy:?} {is_adopted}");
             assert_eq!(pid(&world, "web"), web, "{policy:?} {is_adopted}");
             order(&world, ReplicaOrder::Restart).await;
-            expect(&world, "a restart is for all services", 30, || pid(&world, "web") > web).await;
+            expect(&world, "all services restart", 30, || pid(&world, "web") > web).await;
             assert_invariants(&world);
         });
     }
@@ -87,7 +87,7 @@ fn originals_and_clones_all_stop_before_another_host_starts() {
         cut(&world, A, &[AMS, FRA, PAR, EDGE, B], true);
         runs_only(&world, B, "v1", 12).await;
         sleep(seconds(15)).await;
-        assert_eq!(replicas(&world), [(host(B), "v1".to_owned())], "the late restart started nothing");
+        assert_eq!(replicas(&world), [(host(B), "v1".to_owned())], "the late restart must not start anything");
         assert_invariants(&world);
     });
 }

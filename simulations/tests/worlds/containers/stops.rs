@@ -26,9 +26,9 @@ fn strict_containers_get_their_stop_signal_when_their_connections_have_closed() 
                 let claimant = world.hosts[A].node.as_ref().unwrap().registry().find::<Claimant, ()>(CLAIMANT);
                 matches!(claimant.unwrap().published().unwrap().0.phase, Phase::Ending { .. })
             };
-            expect(&world, "the holder gives the workload away", 30, is_closed).await;
+            expect(&world, "the holder releases the workload", 30, is_closed).await;
             sleep(ms(1_500)).await;
-            assert_eq!(replicas(&world), [(host(A), "v1".to_owned())], "it waits for the request");
+            assert_eq!(replicas(&world), [(host(A), "v1".to_owned())], "the replica should wait for the open request");
             if closes {
                 slow.write.reset();
                 drop(slow);
@@ -82,7 +82,7 @@ fn no_replica_starts_while_a_container_is_outside_its_keepers_control() {
         expect(&world, "the next container runs", 10, || epochs(&world) > first).await;
         let escaped = epochs(&world);
         sleep(seconds(30)).await;
-        let deferred = world.reload(A).await.expect_err("the next worker would not know of the container");
+        let deferred = world.reload(A).await.expect_err("the reload would lose track of the container");
         assert!(deferred.contains("the containers of api are being started"), "{deferred}");
         assert_eq!(epochs(&world), escaped);
 
@@ -95,7 +95,7 @@ fn no_replica_starts_while_a_container_is_outside_its_keepers_control() {
         };
         let is_reported =
             || failure().is_some_and(|failure| failure.reason.starts_with("the keeper cannot hold its container"));
-        expect(&world, "the leader hears why", 10, is_reported).await;
+        expect(&world, "the leader receives the reason", 10, is_reported).await;
         assert_invariants(&world);
     });
 }

@@ -20,7 +20,7 @@ use crate::{support::run, workload::change};
 fn copy_from_before_deletion_is_held_and_can_be_restored() {
     run(|| async {
         let mut shop = Shop::new(5_401).await;
-        shop.until("it is not frozen", 2, |shop| !shop.world.data.is_frozen(host(A))).await;
+        shop.until("the workload is not frozen", 2, |shop| !shop.world.data.is_frozen(host(A))).await;
         let emptied = Instant::now();
         shop.check.note_accident(&shop.world, false);
         shop.world.data.edit(host(A), &[Edit::RemoveAll]);
@@ -44,7 +44,7 @@ fn rolled_back_owner_overwrites_nothing_until_operator_decides() {
             shop.world.crash(A);
             shop.world.data.set_back(host(A));
             shop.world.start(A).await.unwrap();
-            shop.until("the standby says so", 90, |shop| shop.archivist(B).set_back_since.is_some()).await;
+            shop.until("the standby reports the rollback", 90, |shop| shop.archivist(B).set_back_since.is_some()).await;
             let newer = shop.world.data.image(host(B));
             shop.stays("the owner keeps failing", 45, |shop| shop.world.data.image(host(B)) == newer).await;
 
@@ -80,7 +80,7 @@ fn a_workload_that_is_added_again_starts_on_its_last_owner_and_keeps_the_standby
         shop.settles(B, A).await;
         let (taken, files) = shop.await_copy(A, KeptKind::Earlier).await;
         change(&shop.world, WorkloadAction::Order { name: name(), order: ReplicaOrder::Stop }).await;
-        shop.until("the stop is proved", 40, |shop| shop.record().stopped.is_some()).await;
+        shop.until("the stop is confirmed", 40, |shop| shop.record().stopped.is_some()).await;
         change(&shop.world, WorkloadAction::Remove { name: name(), is_vouched: false }).await;
         shop.stays("nothing runs", 5, |shop| shop.world.data.place().is_none()).await;
 

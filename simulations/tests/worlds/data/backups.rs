@@ -58,7 +58,7 @@ impl Shop {
         let before = self.backup_log().last;
         self.until("a backup is recorded", 180, |shop| shop.backup_log().last != before).await;
         assert_eq!(self.backup_failure(), None);
-        self.world.data.backups(Some(&name())).pop().expect("the storage has it")
+        self.world.data.backups(Some(&name())).pop().expect("the backup should be in storage")
     }
 
     /// Waits for the next backup, and checks that this host uploads it and that it was taken after this call.
@@ -73,7 +73,7 @@ impl Shop {
         let is_uploading =
             |shop: &Self| shop.archivist(index).errand.is_some_and(|errand| errand.state == ErrandState::Uploading);
         self.until("the upload begins", 60, is_uploading).await;
-        self.stays("it uploads", 3, is_uploading).await;
+        self.stays("the upload continues", 3, is_uploading).await;
     }
 }
 
@@ -86,13 +86,13 @@ fn data_and_cluster_state_are_backed_up_immediately_and_then_nightly() {
             shop.world.crash(AMS);
             shop.world.run_workloads(AMS);
             shop.world.start(AMS).await.unwrap();
-            shop.stays("it leads again", 15, |_| true).await;
+            shop.stays("the leader is re-elected", 15, |_| true).await;
             let minute = shop.world.age().as_secs() / 60 + 2;
             shop.set_backups(minute as u32).await;
             shop.backs_up_from(uploader).await;
             shop.backs_up_from(uploader).await;
             assert!(shop.backup_log().last.unwrap().began >= WORLD_BEGINS.after(seconds(minute * 60)));
-            shop.stays("no further one begins", 25, |shop| shop.record().backups.run.is_none()).await;
+            shop.stays("no further backup starts", 25, |shop| shop.record().backups.run.is_none()).await;
             assert_eq!(shop.world.data.backups(Some(&name())).len(), 2);
             assert_eq!(shop.world.data.backups(None).len(), 2);
             assert_eq!(shop.starts(), 1);
@@ -145,7 +145,7 @@ fn repository_failure_reports_cause_and_never_stops_workload() {
         ] {
             // A full storage is detected only during the upload, so the last attempt pauses the workload as a copy
             // does.
-            assert_eq!(shop.world.data.freezes().len(), freezes, "it was paused before {cause:?}");
+            assert_eq!(shop.world.data.freezes().len(), freezes, "the workload was paused before {cause:?}");
             shop.world.data.fail_backups(Some(cause));
             shop.request_backup().await;
             shop.until("the cause is recorded", 60, |shop| shop.backup_failure() == Some(cause)).await;
@@ -167,7 +167,7 @@ fn backup_is_discarded_if_files_change_during_upload() {
         shop.request_backup().await;
         shop.await_upload(B).await;
         shop.harm(B, Harm::FileEdited);
-        shop.until("it fails", 60, |shop| shop.backup_failure() == Some(BackupCause::Data)).await;
+        shop.until("the backup fails", 60, |shop| shop.backup_failure() == Some(BackupCause::Data)).await;
         assert_eq!(shop.world.data.backups(Some(&name())).len(), 1);
     });
 }

@@ -442,7 +442,8 @@ fn detects_each_copier_mutation() {
         (Mutation::UnsyncedJournal, "data-standby"),
         (Mutation::OldTermAccepted, "data-term"),
     ] {
-        let (seed, (check, what)) = search(200, Some(mutation)).unwrap_or_else(|| panic!("{mutation:?} is not found"));
+        let (seed, (check, what)) =
+            search(200, Some(mutation)).unwrap_or_else(|| panic!("{mutation:?} was not detected"));
         assert_eq!(check, by, "{mutation:?}, seed {seed}: {what}");
     }
 }
@@ -467,7 +468,7 @@ fn cut_at_each_call(side: Side, is_move: bool, earlier_copies: u64) {
                 break;
             }
         }
-        assert!(call > 30, "it ended after {call} calls");
+        assert!(call > 30, "finished after only {call} calls");
     }
 }
 
@@ -519,7 +520,7 @@ fn the_spool_does_not_fill_the_owners_disk() {
         pair.attempt(false, CopyFault::None).await.unwrap();
         let before = pair.acknowledged;
         pair.attempt(false, CopyFault::FullDisk(Side::Owner, Duration::ZERO, 1 << 20)).await.unwrap();
-        assert_eq!(pair.acknowledged, before, "the spool has needed no disk");
+        assert_eq!(pair.acknowledged, before, "the copy should fail without disk space for the spool");
         pair.attempt(false, CopyFault::None).await.unwrap();
     });
 }

@@ -27,7 +27,7 @@ fn standby_gets_a_copy_every_interval_even_if_keeper_thaws_early() {
         shop.stays("the copy is fresh", 40, is_fresh).await;
         assert!(shop.world.data.image(host(C)).is_empty(), "only the standby gets copies");
         shop.world.data.thaw_early(0.5);
-        shop.stays("it runs", 40, |shop| shop.runs_on(A)).await;
+        shop.stays("the workload runs", 40, |shop| shop.runs_on(A)).await;
         shop.world.data.thaw_early(0.0);
         shop.settles(A, B).await;
         assert_eq!((shop.starts(), shop.world.data.expired_freezes()), (1, 0));
@@ -39,7 +39,7 @@ fn standby_can_be_added_to_a_running_workload() {
     run(|| async {
         let mut shop = Shop::empty(5_002, Role::Relay).await;
         owners::add(&shop.world, owners::spec(&shop.world, &[A], false)).await.unwrap();
-        shop.until("it runs", 20, |shop| shop.runs_on(A)).await;
+        shop.until("the workload runs", 20, |shop| shop.runs_on(A)).await;
         shop.stays("nothing is copied", 25, |shop| shop.world.data.calls(host(A)) == 0).await;
         // The first node in the list is not the node that has the data.
         let on = vec![shop.id(B), shop.id(A)];
@@ -56,18 +56,18 @@ fn full_or_unreachable_standby_does_not_stop_the_owner() {
     run(|| async {
         let mut shop = Shop::new(5_003).await;
         shop.world.data.leave_free(host(B), Some(0));
-        shop.until("the owner says why", 40, |shop| shop.trouble(A) == Some(TroubleKind::NoRoom)).await;
+        shop.until("the owner reports the reason", 40, |shop| shop.trouble(A) == Some(TroubleKind::NoRoom)).await;
         shop.world.data.leave_free(host(B), None);
         shop.settles(A, B).await;
         for outage in [Outage::Cut, Outage::Crash] {
-            shop.catch("a copy freezes it", 30, |shop| shop.world.data.is_frozen(host(A))).await;
+            shop.catch("a copy freezes the workload", 30, |shop| shop.world.data.is_frozen(host(A))).await;
             shop.begin_outage(B, outage);
-            shop.stays("it runs", 40, |shop| shop.runs_on(A)).await;
+            shop.stays("the workload runs", 40, |shop| shop.runs_on(A)).await;
             shop.end_outage(B, outage).await;
             shop.settles(A, B).await;
         }
         shop.world.data.leave_free(host(A), Some(5_000));
-        shop.stays("it runs with little room", 25, |shop| shop.runs_on(A)).await;
+        shop.stays("the workload runs with low disk space", 25, |shop| shop.runs_on(A)).await;
         assert_eq!((shop.starts(), shop.world.data.expired_freezes()), (1, 0));
     });
 }
@@ -76,9 +76,9 @@ fn full_or_unreachable_standby_does_not_stop_the_owner() {
 fn workload_thaws_if_node_dies_during_freeze() {
     run(|| async {
         let mut shop = Shop::new(5_004).await;
-        shop.catch("a copy freezes it", 30, |shop| shop.world.data.is_frozen(host(A))).await;
+        shop.catch("a copy freezes the workload", 30, |shop| shop.world.data.is_frozen(host(A))).await;
         shop.world.kill(A);
-        shop.until("it thaws", 2, |shop| !shop.world.data.is_frozen(host(A))).await;
+        shop.until("the workload thaws", 2, |shop| !shop.world.data.is_frozen(host(A))).await;
         shop.world.start(A).await.unwrap();
         shop.settles(A, B).await;
         assert_eq!(shop.losses(), 0);
@@ -103,10 +103,10 @@ fn removing_a_workload_keeps_its_data() {
     run(|| async {
         let mut shop = Shop::new(5_006).await;
         change(&shop.world, WorkloadAction::Order { name: name(), order: ReplicaOrder::Stop }).await;
-        shop.until("the stop is proved", 40, |shop| owners::record(&shop.world).unwrap().stopped.is_some()).await;
+        shop.until("the stop is confirmed", 40, |shop| owners::record(&shop.world).unwrap().stopped.is_some()).await;
         change(&shop.world, WorkloadAction::Remove { name: name(), is_vouched: false }).await;
         let left = shop.world.data.image(host(A));
-        shop.stays("the data is there", 30, |shop| shop.world.data.image(host(A)) == left).await;
+        shop.stays("the data is kept", 30, |shop| shop.world.data.image(host(A)) == left).await;
         assert!(!left.is_empty() && shop.check.copy_of(B).is_some());
     });
 }

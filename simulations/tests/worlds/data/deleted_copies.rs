@@ -13,18 +13,18 @@ fn standby_stops_reporting_deleted_copy_even_while_owner_is_down() {
             println!("{harm:?}");
             let mut shop = Shop::new(5_040).await;
             shop.world.crash(A);
-            shop.stays("it reports its copy", 100, |shop| shop.report(B).copy.is_some()).await;
+            shop.stays("the standby reports its copy", 100, |shop| shop.report(B).copy.is_some()).await;
 
             shop.harm(B, harm);
             let has_no_copy = |shop: &Shop| {
                 let report = shop.report(B);
                 report.role == Some(DataRole::Standby) && report.copy.is_none()
             };
-            shop.until("it reports no copy", 60, has_no_copy).await;
+            shop.until("the standby reports no copy", 60, has_no_copy).await;
             let calls_before = shop.world.data.calls(host(B));
-            shop.stays("it still reports no copy", 100, has_no_copy).await;
+            shop.stays("the standby still reports no copy", 100, has_no_copy).await;
             let calls = shop.world.data.calls(host(B)) - calls_before;
-            assert!(calls < 1_000, "it keeps checking its files, with {calls} calls");
+            assert!(calls < 1_000, "the standby kept scanning its files: {calls} calls");
 
             shop.world.start(A).await.unwrap();
             shop.settles(A, B).await;

@@ -43,9 +43,9 @@ impl Shop {
         let starts = self.starts();
         self.begin_restore(source, taken, moment).await;
         assert_eq!(self.restore_result().await, Ok(Restored::default()));
-        self.until("it starts again", 60, |shop| shop.starts() > starts).await;
+        self.until("the workload restarts", 60, |shop| shop.starts() > starts).await;
         assert_eq!(self.world.data.starts(starts)[0].files.difference(moment), "");
-        self.stays("it writes", 3, |shop| shop.runs_on(A)).await;
+        self.stays("the workload keeps writing", 3, |shop| shop.runs_on(A)).await;
     }
 
     /// Starts to restore an earlier copy, and crashes the owner when it has written part of the copy.
@@ -62,7 +62,7 @@ impl Shop {
 fn standby_keeps_copies_of_the_configured_ages() {
     run(|| async {
         let mut shop = Shop::with(5_601, Role::Relay, |spec| spec.data.earlier_seconds = Some(vec![20])).await;
-        shop.stays("it runs", 70, |shop| shop.runs_on(A)).await;
+        shop.stays("the workload runs", 70, |shop| shop.runs_on(A)).await;
         let copies = shop.archivist(B).copies;
         let newest = copies.last().unwrap().taken;
         let oldest = copies.iter().find(|copy| copy.kind == KeptKind::Earlier).unwrap().taken;
@@ -112,9 +112,9 @@ fn backup_is_restored_and_early_cancel_leaves_workload_running() {
             let source = RestoreSource::Backup { snapshot: shop.backup_log().last.unwrap().made.snapshot };
 
             shop.begin_restore(source.clone(), backup.taken, &backup.files).await;
-            shop.stays("it runs during the download", 5, |shop| shop.runs_on(A)).await;
+            shop.stays("the workload runs during the download", 5, |shop| shop.runs_on(A)).await;
             shop.order_restore(RestoreAction::Cancel).await;
-            shop.stays("it runs on", 20, |shop| shop.runs_on(A) && shop.starts() == 1).await;
+            shop.stays("the workload keeps running", 20, |shop| shop.runs_on(A) && shop.starts() == 1).await;
 
             shop.restores(source, backup.taken, &backup.files).await;
         });
@@ -130,7 +130,7 @@ fn an_owner_that_has_lost_its_data_gets_it_back_from_the_standby() {
             shop.world.crash(A);
             shop.harm(A, harm);
             shop.world.start(A).await.unwrap();
-            shop.until("it says so", 40, |shop| shop.trouble(A) == Some(TroubleKind::Lost)).await;
+            shop.until("the problem is reported", 40, |shop| shop.trouble(A) == Some(TroubleKind::Lost)).await;
             let (taken, files) = shop.await_copy(B, KeptKind::Newest).await;
             shop.restores(RestoreSource::Copy { node: shop.id(B) }, taken, &files).await;
             shop.settles(A, B).await;

@@ -46,9 +46,9 @@ impl Shop {
     /// Moves the workload, and checks the downtime.
     async fn moves_quickly(&mut self, from: usize, to: usize) {
         self.begin_move(to).await;
-        self.until("it stops", 30, |shop| !shop.runs_on(from)).await;
-        let gap = self.until("it runs on the other host", 60, |shop| shop.runs_on(to)).await;
-        assert!(gap < seconds(10), "the gap was {gap:?}");
+        self.until("the workload stops", 30, |shop| !shop.runs_on(from)).await;
+        let gap = self.until("the workload runs on the other host", 60, |shop| shop.runs_on(to)).await;
+        assert!(gap < seconds(10), "the downtime was {gap:?}");
         self.settles(to, from).await;
         assert_eq!((self.failure().await, self.losses()), (None, 0));
     }
@@ -93,10 +93,10 @@ fn a_stopped_workload_moves_and_stays_stopped() {
     run(|| async {
         let mut shop = Shop::new(5_103).await;
         change(&shop.world, WorkloadAction::Order { name: name(), order: ReplicaOrder::Stop }).await;
-        shop.until("it stops", 20, |shop| !shop.runs_on(A)).await;
+        shop.until("the workload stops", 20, |shop| !shop.runs_on(A)).await;
         shop.begin_move(B).await;
         assert_eq!(shop.failure().await, None);
-        shop.stays("it is stopped", 15, |shop| shop.starts() == 1).await;
+        shop.stays("the workload stays stopped", 15, |shop| shop.starts() == 1).await;
         change(&shop.world, WorkloadAction::Order { name: name(), order: ReplicaOrder::Start }).await;
         shop.settles(B, A).await;
         assert_eq!(shop.losses(), 0);
@@ -160,7 +160,7 @@ fn survives(victim: Victim) {
                     shop.step().is_none()
                         && (shop.world.data.place().is_some() || shop.ownership().owner == shop.id(index))
                 };
-                shop.until("the move ends without that host", 120, is_over).await;
+                shop.until("the move ends without the failed host", 120, is_over).await;
                 shop.end_outage(index, outage).await;
                 shop.settles_anywhere().await;
                 assert_eq!(shop.losses(), 0);
@@ -234,7 +234,7 @@ fn finished_seed_service_does_not_rerun_after_move() {
         let mut spec = owners::spec(&shop.world, &[A, B], true);
         SimEngines::add_seed(&mut spec.program);
         owners::add(&shop.world, spec).await.unwrap();
-        shop.until("it runs", 60, |shop| shop.runs_on(A)).await;
+        shop.until("the workload runs", 60, |shop| shop.runs_on(A)).await;
         shop.stays("the seed finishes", 5, |shop| shop.runs_on(A)).await;
         shop.settles(A, B).await;
         for (from, to) in [(A, B), (B, A)] {

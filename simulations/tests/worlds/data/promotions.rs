@@ -41,7 +41,7 @@ fn returning_old_owner_keeps_its_data_until_discarded() {
             let starts = shop.starts();
             shop.end_outage(A, outage).await;
             shop.steps_down(A).await;
-            shop.stays("its data is untouched", 15, |shop| shop.world.data.image(host(A)) == kept).await;
+            shop.stays("the old owner's data is untouched", 15, |shop| shop.world.data.image(host(A)) == kept).await;
             assert_eq!((shop.starts(), shop.losses()), (starts, 1));
             for refused in [owners::moving(shop.id(A)), owners::ordering(DataOrder::Discard(shop.id(B)))] {
                 assert_eq!(shop.world.propose(refused).await.unwrap_err().code.as_str(), "DATA_IN_THE_WAY");
@@ -85,7 +85,7 @@ fn an_owner_that_has_lost_its_data_does_not_start_and_the_standby_can_be_promote
             shop.world.crash(A);
             shop.harm(A, harm);
             shop.world.start(A).await.unwrap();
-            shop.until("it says so", 40, |shop| shop.trouble(A) == Some(TroubleKind::Lost)).await;
+            shop.until("the problem is reported", 40, |shop| shop.trouble(A) == Some(TroubleKind::Lost)).await;
             shop.promote(B).await;
             assert_eq!(shop.starts(), 2);
         });
@@ -113,7 +113,7 @@ fn operator_can_accept_the_owners_current_files() {
         shop.world.crash(A);
         shop.harm(A, Harm::RootReplaced);
         shop.world.start(A).await.unwrap();
-        shop.until("it says so", 40, |shop| shop.trouble(A) == Some(TroubleKind::Lost)).await;
+        shop.until("the problem is reported", 40, |shop| shop.trouble(A) == Some(TroubleKind::Lost)).await;
         shop.order(DataOrder::Promote(shop.id(A))).await;
         shop.settles(A, B).await;
     });
@@ -124,7 +124,7 @@ fn reboot_loses_no_data_and_long_outage_promotes_standby() {
     run(|| async {
         let mut shop = Shop::with(5_205, Role::Relay, automatic).await;
         shop.world.crash(A);
-        shop.stays("nobody is promoted", PROMOTE_AFTER - 30, |shop| shop.step().is_none()).await;
+        shop.stays("no standby is promoted", PROMOTE_AFTER - 30, |shop| shop.step().is_none()).await;
         shop.world.start(A).await.unwrap();
         shop.settles(A, B).await;
         assert_eq!((shop.losses(), shop.ownership().outcome), (0, None));
@@ -132,9 +132,9 @@ fn reboot_loses_no_data_and_long_outage_promotes_standby() {
         shop.world.crash(A);
         let crashed = Instant::now();
         // The leader counts from the last report, which arrived a few seconds earlier.
-        shop.stays("nobody is promoted", PROMOTE_AFTER - 6, |shop| shop.step().is_none()).await;
+        shop.stays("no standby is promoted", PROMOTE_AFTER - 6, |shop| shop.step().is_none()).await;
         let copied = shop.check.copy_of(B).unwrap();
-        shop.until("it runs on the standby", 60, |shop| shop.runs_on(B)).await;
+        shop.until("the workload runs on the standby", 60, |shop| shop.runs_on(B)).await;
         assert!(crashed - copied <= seconds(MAX_LOSS));
         assert_eq!(shop.ownership().outcome.unwrap().change.cause, ChangeCause::AutomaticPromotion);
     });
@@ -150,7 +150,8 @@ fn a_copy_that_is_too_old_is_not_promoted_automatically() {
             .await;
         shop.world.crash(A);
         shop.world.start(B).await.unwrap();
-        shop.stays("nobody is promoted", PROMOTE_AFTER + 40, |shop| shop.step().is_none() && shop.starts() == 1).await;
+        shop.stays("no standby is promoted", PROMOTE_AFTER + 40, |shop| shop.step().is_none() && shop.starts() == 1)
+            .await;
         shop.promote(B).await;
     });
 }
@@ -162,9 +163,12 @@ fn owner_cut_off_only_from_control_nodes_runs_until_manual_promotion() {
     run(|| async {
         let mut shop = Shop::with(5_207, Role::Relay, automatic).await;
         cut(&shop.world, A, &[AMS], true);
-        shop.stays("it runs there", PROMOTE_AFTER + 40, |shop| shop.runs_on(A) && shop.step().is_none()).await;
+        shop.stays("the workload stays on its host", PROMOTE_AFTER + 40, |shop| {
+            shop.runs_on(A) && shop.step().is_none()
+        })
+        .await;
         shop.promote(B).await;
-        shop.stays("it runs on the new owner", 25, |shop| shop.runs_on(B)).await;
+        shop.stays("the workload runs on the new owner", 25, |shop| shop.runs_on(B)).await;
         cut(&shop.world, A, &[AMS], false);
         shop.steps_down(A).await;
         shop.settles(B, C).await;
@@ -185,7 +189,7 @@ fn survives(victim: Option<usize>) {
                 shop.begin_outage(A, outage);
                 shop.begin_promotion(B).await;
                 shop.catch("the promotion begins", 5, |shop| shop.step().is_some()).await;
-                shop.catch("the step comes", 60, |shop| shop.step() == step).await;
+                shop.catch("the step is reached", 60, |shop| shop.step() == step).await;
                 let index = victim.or_else(|| shop.world.leader()).unwrap();
                 if index != A {
                     shop.interrupt(index, outage).await;

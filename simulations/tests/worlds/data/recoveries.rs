@@ -190,7 +190,7 @@ impl Shop {
                 self.request_backup().await;
                 self.await_backup_attempt(truth).await;
             }
-            Event::Copies => self.stays("it runs", 25, |shop| shop.runs_on(A)).await,
+            Event::Copies => self.stays("the workload runs", 25, |shop| shop.runs_on(A)).await,
             Event::Deletion => {
                 self.world.data.edit(host(A), &[Edit::RemoveAll]);
                 truth.deleted = Some(self.now());
@@ -395,7 +395,7 @@ fn a_standby_restores_its_copies_without_the_owner_and_never_starts_on_other_dat
             shop.world.data.allow_restore(host(B), files.clone());
             let order = RestoreOrder { taken, source: RestoreSource::Copy { node: shop.id(B) }, directory: None };
             shop.order_restore(RestoreAction::BeginOnStandby(shop.id(B), order)).await;
-            shop.until("it runs on the standby", 120, |shop| shop.runs_on(B)).await;
+            shop.until("the workload runs on the standby", 120, |shop| shop.runs_on(B)).await;
             assert_eq!(shop.world.data.starts(1)[0].files.difference(&files), "");
 
             shop.world.start(A).await.unwrap();
@@ -431,7 +431,7 @@ fn held_copy_survives_cancelling_restore_and_accepting_new_owners_files() {
         shop.catch("the standby becomes the owner", 60, |shop| shop.ownership().owner == shop.id(B)).await;
         shop.order_restore(RestoreAction::Cancel).await;
         shop.promote(B).await;
-        shop.stays("it writes", 20, |shop| shop.runs_on(B)).await;
+        shop.stays("the workload keeps writing", 20, |shop| shop.runs_on(B)).await;
         let listed = shop.world.data.restore_listed(host(B)).await.unwrap();
         let held = listed.into_iter().find(|listed| listed.copy.taken == taken).expect("the copy is still held");
         assert_eq!(held.files.unwrap().difference(&files), "");

@@ -48,7 +48,7 @@ fn after_a_restore_from_before_a_move_the_new_owner_keeps_the_data() {
             shop.begin_move(to).await;
             shop.settles(to, A).await;
             shop.restore(backup).await;
-            shop.until("the doubt ends", 120, |shop| !shop.ownership().is_doubted).await;
+            shop.until("the owner is no longer in doubt", 120, |shop| !shop.ownership().is_doubted).await;
             shop.settles_anywhere().await;
             assert!(shop.runs_on(to) && shop.losses() == 0, "{}", shop.describe());
         });
@@ -61,7 +61,7 @@ fn old_owner_does_not_start_after_restore_from_before_standby_was_added() {
         let mut shop = Shop::empty(5_303, Role::Relay).await;
         let spec = owners::spec(&shop.world, &[A], false);
         owners::add(&shop.world, spec).await.unwrap();
-        shop.until("it runs", 20, |shop| shop.runs_on(A)).await;
+        shop.until("the workload runs", 20, |shop| shop.runs_on(A)).await;
         let backup = shop.world.backup().await.unwrap();
         let on = vec![shop.id(A), shop.id(B)];
         shop.set(|spec| spec.on = on).await;
@@ -69,6 +69,6 @@ fn old_owner_does_not_start_after_restore_from_before_standby_was_added() {
         shop.begin_move(B).await;
         shop.settles(B, A).await;
         shop.restore(backup).await;
-        shop.stays("it does not run on the old owner", 90, |shop| !shop.runs_on(A)).await;
+        shop.stays("the workload does not run on the old owner", 90, |shop| !shop.runs_on(A)).await;
     });
 }

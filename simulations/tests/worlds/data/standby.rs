@@ -26,7 +26,7 @@ fn a_standby_reports_a_secret_whose_key_no_control_node_has() {
         owners::add(&shop.world, spec).await.unwrap();
         let names_key =
             |shop: &Shop| shop.report(B).start_obstacle.is_some_and(|why| why.contains("key for the secret password"));
-        shop.until("the standby says what it lacks", 60, names_key).await;
+        shop.until("the standby reports the missing key", 60, names_key).await;
         assert_eq!(shop.report(A).start_obstacle, None);
     });
 }

@@ -53,8 +53,8 @@ impl Shop {
         }
         let mut shop = Self { world, check: DataCheck::default(), looked: Instant::now() };
         owners::add(&shop.world, owners::spec(&shop.world, on, false)).await.unwrap();
-        shop.until("it runs", 30, |shop| shop.runs_on(on[0])).await;
-        shop.stays("it writes", 3, |shop| shop.runs_on(on[0])).await;
+        shop.until("the workload runs", 30, |shop| shop.runs_on(on[0])).await;
+        shop.stays("the workload keeps writing", 3, |shop| shop.runs_on(on[0])).await;
         shop.settles(on[0], on[1]).await;
         shop
     }
@@ -73,7 +73,7 @@ impl Shop {
         self.world.go_on_alone(AMS, &["fra", "par"]).await.unwrap();
         self.world.start(AMS).await.unwrap();
         let group = self.world.hosts[AMS].node.as_ref().unwrap().control().group().unwrap().clone();
-        self.until("it leads", 10, |_| group.is_leader()).await;
+        self.until("the node is the leader", 10, |_| group.is_leader()).await;
     }
 
     /// Replaces a host that was declared off with an empty host.
@@ -103,21 +103,22 @@ fn last_of_three_hosts_runs_workload_and_regains_lease_with_new_hosts() {
             if on[0] != AMS {
                 shop.order(DataOrder::Promote(shop.id(AMS))).await;
             }
-            shop.until("it runs on the survivor", 15, |shop| !shop.record().has_lease() && shop.runs_on(AMS)).await;
+            shop.until("the workload runs on the survivor", 15, |shop| !shop.record().has_lease() && shop.runs_on(AMS))
+                .await;
             assert!(shop.ownership().replaced.is_empty(), "{}", shop.describe());
             shop.set(|spec| spec.data.copy_every_seconds = Some(11)).await;
             let starts = shop.starts();
 
             // A declared host that boots again is rejected, and runs nothing.
             shop.world.start(FRA).await.unwrap();
-            shop.stays("it stays on the survivor", 60, |shop| shop.runs_on(AMS)).await;
+            shop.stays("the workload stays on the survivor", 60, |shop| shop.runs_on(AMS)).await;
             shop.world.crash(FRA);
 
             for lost in [FRA, PAR] {
                 shop.replace(lost).await;
             }
             let is_fenced = |shop: &Shop| shop.record().has_lease() && shop.record().unconfirmed().is_none();
-            shop.until("it has a lease again", 90, is_fenced).await;
+            shop.until("the workload has a lease again", 90, is_fenced).await;
             shop.settles(AMS, FRA).await;
             assert_eq!(shop.starts(), starts);
         });
@@ -130,7 +131,7 @@ fn survivor_waits_for_longest_lease_unless_hosts_are_declared_off() {
         let mut shop = Shop::as_set_up(5_603, 3, &[AMS, FRA]).await;
         shop.lose_two_control_nodes().await;
         shop.stays("nothing starts", 38, |shop| shop.starts() == 1).await;
-        shop.until("it runs on the survivor", 20, |shop| shop.runs_on(AMS)).await;
+        shop.until("the workload runs on the survivor", 20, |shop| shop.runs_on(AMS)).await;
     });
 }
 
@@ -157,7 +158,7 @@ fn waits_for_partitioned_host_until_it_returns_or_is_declared_off() {
             }
             // An owner that returns in time keeps its data, which is newer than the copy.
             let owner = if returns { LON } else { AMS };
-            shop.until("it runs again", 90, |shop| shop.runs_on(owner)).await;
+            shop.until("the workload runs again", 90, |shop| shop.runs_on(owner)).await;
         });
     }
 }
@@ -168,15 +169,16 @@ fn replica_without_lease_is_replaced_only_after_its_host_is_declared_off() {
         let mut shop = Shop::as_set_up(5_620, 4, &[LON, AMS]).await;
         shop.lose_two_control_nodes().await;
         shop.declare_off(&[FRA, PAR]).await;
-        shop.until("it runs without a lease", 30, |shop| !shop.record().has_lease() && shop.runs_on(LON)).await;
+        shop.until("the workload runs without a lease", 30, |shop| !shop.record().has_lease() && shop.runs_on(LON))
+            .await;
         shop.begin_outage(LON, Outage::Cut);
-        shop.stays("it runs where it is cut off", 60, |shop| shop.runs_on(LON)).await;
+        shop.stays("the workload runs on the partitioned host", 60, |shop| shop.runs_on(LON)).await;
         let promotion = owners::ordering(DataOrder::Promote(shop.id(AMS)));
         assert_eq!(shop.world.propose(promotion).await.unwrap_err().code, code::DATA_OWNER_UNCERTAIN);
         shop.world.crash(LON);
         shop.declare_off(&[LON]).await;
         shop.order(DataOrder::Promote(shop.id(AMS))).await;
-        shop.until("it runs on the standby", 15, |shop| shop.runs_on(AMS)).await;
+        shop.until("the workload runs on the standby", 15, |shop| shop.runs_on(AMS)).await;
     });
 }
 
@@ -188,7 +190,7 @@ fn owners_replacement_host_starts_nothing_and_overwrites_no_copy() {
         shop.declare_off(&[FRA]).await;
         let copy = shop.report(AMS).copy.map(|copy| copy.generation);
         shop.replace(FRA).await;
-        shop.until("it notices", 30, |shop| shop.trouble(FRA) == Some(TroubleKind::Lost)).await;
+        shop.until("the data loss is detected", 30, |shop| shop.trouble(FRA) == Some(TroubleKind::Lost)).await;
         shop.stays("nothing starts", 40, |shop| shop.starts() == 1).await;
         assert_eq!(shop.report(AMS).copy.map(|copy| copy.generation), copy);
         shop.promote(AMS).await;
@@ -222,7 +224,7 @@ fn empty_node_can_replace_owner_only_after_owner_is_declared_off() {
         assert_eq!(shop.world.propose(choice.clone()).await.unwrap_err().code, code::DATA_IN_THE_WAY);
         shop.declare_off(&[A, B]).await;
         shop.propose(choice).await;
-        shop.until("it notices", 30, |shop| shop.trouble(C) == Some(TroubleKind::Lost)).await;
+        shop.until("the data loss is detected", 30, |shop| shop.trouble(C) == Some(TroubleKind::Lost)).await;
         shop.stays("nothing starts", 30, |shop| shop.starts() == 1).await;
     });
 }

@@ -47,7 +47,7 @@ fn down_peer_without_flows_does_not_block_reload() {
         let web = fleet.web;
         assert_eq!(reload(&mut fleet, &[web]).await, [Detached { kept: 1, reset: 0 }]);
         fleet.start(fleet.db).await;
-        let mut far = within("it opens", seconds(5), fleet.accept()).await;
+        let mut far = within("the flow opens", seconds(5), fleet.accept()).await;
         assert_eq!(receive(&mut *far.read, 5, 0, 100).await, Ok(()));
     });
 }
@@ -65,10 +65,10 @@ fn slow_in_flight_data_defers_reload_and_all_flows_continue() {
             assert_eq!(deferred, "after 2 s, a connection to db was still opening or had data in flight");
             within("the other flow does not wait for the transfer", seconds(2), small.echo()).await;
         }
-        assert_eq!(within("all arrives", seconds(15), receive(&mut *bulk.far.read, 5, 0, 900_000)).await, Ok(()));
+        assert_eq!(within("all data arrives", seconds(15), receive(&mut *bulk.far.read, 5, 0, 900_000)).await, Ok(()));
         within("the transfer's flow continues", seconds(2), bulk.echo()).await;
         assert_eq!(fleet.world.reload(fleet.web).await, Ok(Detached { kept: 2, reset: 0 }));
-        within("and after a reload", seconds(2), bulk.echo()).await;
+        within("the flow works after a reload", seconds(2), bulk.echo()).await;
     });
 }
 
@@ -131,7 +131,7 @@ fn both_sockets_are_reset_if_new_worker_dies_or_never_starts() {
         fleet.world.hand_over(&[fleet.web], Stragglers::Defer).await.remove(0).unwrap();
         let began = Instant::now();
         expect_end(&mut flow.far, End::Reset, seconds(61)).await;
-        assert!(began.elapsed() > seconds(59), "it waits as long as for a relay");
+        assert!(began.elapsed() > seconds(59), "the flow should wait for the full relay timeout");
         fleet.world.take_over(fleet.web).await.unwrap();
         expect_end(&mut flow.near, End::Reset, seconds(3)).await;
     });

@@ -48,7 +48,7 @@ fn flows_with_a_peer_of_an_earlier_release_are_counted_beforehand_and_reset() {
             tokio::time::sleep(seconds(3)).await;
             let host = &world.hosts[ams];
             let near = host.applications.tcp_connect((host.host.ip(), port).into()).await.unwrap();
-            let far = within("it opens", seconds(2), listener.accept()).await.unwrap();
+            let far = within("the flow opens", seconds(2), listener.accept()).await.unwrap();
             let mut flow = Flow { near, far, number: 1 };
             flow.echo().await;
             flows.push(flow);
@@ -83,11 +83,11 @@ fn node_cannot_attach_another_nodes_flow() {
         let (_, circuit) = fleet.node(attacker).relays().circuit(fleet.id(fleet.db)).unwrap();
         for position in [Some(view.counters.position()), Some(Position { sent: 0, received: 0 }), None] {
             let (_send, mut receive) = open(&circuit, &AttachFrame { tunnel: view.tunnel.unwrap(), position }).await;
-            let code = within("the refusal", seconds(1), receive.received_reset()).await.unwrap();
+            let code = within("the rejection", seconds(1), receive.received_reset()).await.unwrap();
             assert_eq!(code, Some((ResetCode::PeerReset as u32).into()), "{position:?}");
         }
         fleet.world.take_over(fleet.web).await.unwrap();
-        within("its own consumer still gets it", seconds(1), flow.echo()).await;
+        within("the flow's real consumer can still use it", seconds(1), flow.echo()).await;
     });
 }
 
@@ -100,14 +100,14 @@ fn peer_that_aborts_handover_loses_only_its_own_circuit() {
 
         let (mut send, mut receive) = open(&circuit, &DetachFrame).await;
         send.write_all(&(DETACH_MESSAGE_BYTES_MAX as u32 + 1).to_be_bytes()).await.unwrap();
-        within("a message that is too long ends the exchange", seconds(1), receive.read_to_end(100)).await.unwrap();
+        within("an oversized message ends the exchange", seconds(1), receive.read_to_end(100)).await.unwrap();
 
         let (mut send, _receive) = open(&circuit, &DetachFrame).await;
         write(&mut send, &DetachMessage::Streams((0..1_000).collect())).await;
         write(&mut send, &DetachMessage::Complete).await;
         let closed = within("the circuit is closed", seconds(1), circuit.closed()).await;
         assert!(closed.to_string().contains("the peer aborted"), "{closed}");
-        within("streams of the same numbers on other circuits continue", seconds(1), flow.echo()).await;
+        within("same-numbered streams on other circuits continue", seconds(1), flow.echo()).await;
         assert_eq!(fleet.world.reload(fleet.db).await, Ok(Detached { kept: 1, reset: 0 }));
     });
 }

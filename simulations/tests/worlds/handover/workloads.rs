@@ -96,7 +96,7 @@ fn in_process_stream_survives_reloads_of_the_other_end() {
             sleep(seconds(1)).await;
         }
         shut(&mut *far.write).await;
-        within("all arrives, and the end", seconds(5), stream.read_to_end(&mut echoed)).await.unwrap();
+        within("all data and EOF arrive", seconds(5), stream.read_to_end(&mut echoed)).await.unwrap();
         assert_eq!(echoed.len(), sent);
         let echoing = async {
             stream.write_all(&echoed).await.unwrap();

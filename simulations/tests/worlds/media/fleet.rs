@@ -108,11 +108,11 @@ impl MediaFleet {
     }
 
     pub(super) fn view(&self, index: usize) -> BalancerView {
-        self.balancer(index).routing().view().expect("it has a table").clone()
+        self.balancer(index).routing().view().expect("the balancer has a table").clone()
     }
 
     pub(super) fn leader(&self) -> usize {
-        self.world.leader().expect("a node leads")
+        self.world.leader().expect("there is a leader")
     }
 
     pub(super) fn agent(&self) -> AgentStatus {
@@ -139,7 +139,7 @@ impl MediaFleet {
     /// Proposes a table on a control node if that node is running. Does not wait for the outcome.
     pub(super) fn publish(&self, control: usize, table: Table) {
         let Some(node) = &self.world.hosts[control].node else { return };
-        let service = Arc::clone(node.service().expect("it is a control node"));
+        let service = Arc::clone(node.service().expect("the node is a control node"));
         let action = MediaAction::Publish { table: Box::new(table), reason: "a case".to_owned() };
         tokio::spawn(async move { service.propose(Action::Capability(action.into()), None).await });
     }
@@ -181,7 +181,7 @@ impl MediaFleet {
     pub(super) async fn until(&mut self, what: &str, limit: Duration, is: impl Fn(&Self) -> bool) {
         let began = Instant::now();
         while !is(self) {
-            assert!(began.elapsed() < limit, "seed {}: not within {limit:?}: {what}", self.world.seed);
+            assert!(began.elapsed() < limit, "seed {}: timed out after {limit:?}: {what}", self.world.seed);
             self.step().await;
         }
     }
@@ -194,7 +194,7 @@ impl MediaFleet {
             *findings == Findings::default()
                 && reports.all(|report| report.version == Some(*newest) && report.unavailable.is_none())
         };
-        self.until("all balancers place by the newest version", seconds(40), is_settled).await;
+        self.until("all balancers use the newest version", seconds(40), is_settled).await;
     }
 
     async fn step(&mut self) {
@@ -224,7 +224,10 @@ impl MediaFleet {
         let routing = self.balancer(index).routing();
         let at = (self.world.seed, index, self.world.age());
         let version = routing.view().map(|view| view.version);
-        assert!(self.highest.insert(index, version).flatten() <= version, "{at:?}: it went back to {version:?}");
+        assert!(
+            self.highest.insert(index, version).flatten() <= version,
+            "{at:?}: the version went back to {version:?}"
+        );
         let (Some(view), Ok(relay)) = (routing.view(), self.place(index)) else { return };
         let (_, table, findings) = &self.published[&view.version];
         assert_eq!((&view.table, &view.findings), (table, findings), "{at:?}");
@@ -237,7 +240,7 @@ impl MediaFleet {
             ("a relay that it counts on died", missed.map(|(_, since)| since).min()),
         ] {
             let ago = since.map(Instant::elapsed).unwrap_or_default();
-            assert!(ago <= table.max_age() + STEP, "{at:?}: it places, although {what} {ago:?} ago");
+            assert!(ago <= table.max_age() + STEP, "{at:?}: still placing, although {what} {ago:?} ago");
         }
         let knows_no_more = routing.local().iter().all(|(relay, own)| own.state <= findings.state(table, relay));
         if knows_no_more || table.mode == Mode::Redirect {

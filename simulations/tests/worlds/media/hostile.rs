@@ -46,7 +46,8 @@ async fn answer(exchange: Arc<Mutex<Exchange>>, request: ControlRequest) -> Cont
             return exchange.next.take().map(Box::new).map_or(ControlResponse::Unchanged, ControlResponse::Snapshot);
         }
         ControlRequest::ReportUpdate { report, .. } => {
-            exchange.report = report.apply(&exchange.report, usize::MAX).expect("it follows the last report");
+            exchange.report =
+                report.apply(&exchange.report, usize::MAX).expect("the delta should apply to the last report");
             let report: FleetReport = codec::decode(&exchange.report).unwrap();
             exchange.reported = report.media.balancer.and_then(|balancer| balancer.refused_snapshot);
         }
@@ -103,7 +104,9 @@ impl Case {
     /// Sends a snapshot, asserts that it changes nothing, and returns the reason given in the next report.
     async fn refused(&mut self, signed: SignedSnapshot) -> String {
         self.exchange.lock().unwrap().next = Some(signed);
-        self.fleet.until("it is fetched", seconds(40), |_| self.exchange.lock().unwrap().next.is_none()).await;
+        self.fleet
+            .until("the snapshot is fetched", seconds(40), |_| self.exchange.lock().unwrap().next.is_none())
+            .await;
         self.fleet.pass(seconds(6)).await;
         assert_eq!(self.fleet.node(FIRST).context().snapshot().as_ref(), Some(&self.good));
         assert_eq!(Some(&self.fleet.view(FIRST)), self.good.content.media.balancer.as_deref());
@@ -130,7 +133,11 @@ fn rejects_invalid_snapshots_without_raising_version_floor() {
         ] {
             let reported = case.refused(case.sign(version, hash_fields)).await;
             assert!(reported.contains(reason), "{version}: {reported}");
-            assert_eq!(case.exchange.lock().unwrap().asked_after, Version(version), "it is not asked for again");
+            assert_eq!(
+                case.exchange.lock().unwrap().asked_after,
+                Version(version),
+                "the snapshot must not be requested again"
+            );
         }
         case.fleet.reboot(FIRST).await;
         for version in [floor, floor - 1] {
@@ -199,7 +206,9 @@ fn unreadable_part_disables_only_its_capability_and_newer_level_is_rejected() {
             let signed = SignedSnapshot { content: signed.content.filter(|_| !is_renewal), ..signed };
             case.exchange.lock().unwrap().next = Some(signed);
             let held = |fleet: &MediaFleet| fleet.node(FIRST).context().snapshot().unwrap();
-            case.fleet.until("it is accepted", seconds(40), |fleet| held(fleet).header.version.0 == version).await;
+            case.fleet
+                .until("the snapshot is accepted", seconds(40), |fleet| held(fleet).header.version.0 == version)
+                .await;
             assert_eq!(held(&case.fleet).content, content);
             let problems = case.fleet.status(FIRST).problems;
             let problem = problems.iter().find(|problem| problem.code == "SNAPSHOT_PART_UNREADABLE").unwrap();

@@ -84,7 +84,11 @@ fn forward_time_jump_survives_worker_restart() {
 
             fleet.world.kill_worker(web);
             fleet.world.take_over(web).await.unwrap();
-            assert!(behind(&fleet) < TIME_JUMP_MAX, "{behind_minutes} min: it is {:?} behind again", behind(&fleet));
+            assert!(
+                behind(&fleet) < TIME_JUMP_MAX,
+                "{behind_minutes} min: the node is {:?} behind again",
+                behind(&fleet)
+            );
         });
     }
 }

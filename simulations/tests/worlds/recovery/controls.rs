@@ -61,9 +61,17 @@ fn a_reinstalled_control_node_returns_with_its_name_links_and_workloads() {
         let old = world.hosts[BER].id.unwrap();
         let early = world.reenrolment(old, None).await.unwrap();
         let other = world.add(HostPlan { name: "other", role: Role::Control });
-        assert_eq!(world.reenrol(other, early).await.unwrap_err().code(), "REENROLL_CONTROL", "it still runs");
+        assert_eq!(
+            world.reenrol(other, early).await.unwrap_err().code(),
+            "REENROLL_CONTROL",
+            "the old node is still running"
+        );
         let own = world.reenrolment(old, None).await.unwrap();
-        assert_eq!(world.reenrol(BER, own).await.unwrap_err().code(), "REENROLL_CONTROL", "it has its old keys");
+        assert_eq!(
+            world.reenrol(BER, own).await.unwrap_err().code(),
+            "REENROLL_CONTROL",
+            "the host still has its old keys"
+        );
         world.crash(BER);
         moved(&world, CPH, seconds(20)).await;
         reinstall(&mut world, BER).await;
@@ -74,9 +82,9 @@ fn a_reinstalled_control_node_returns_with_its_name_links_and_workloads() {
         assert_eq!(now.links.values().map(|link| link.spec.target).collect::<Vec<_>>(), [new]);
         assert!(record(&world).spec.on.contains(&new));
         let group = world.control().unwrap().control().group().unwrap().clone();
-        until("the old one has no vote", seconds(10), || !group.status().voters.contains_key(&old)).await;
+        until("the old node is no longer a voter", seconds(10), || !group.status().voters.contains_key(&old)).await;
         let votes = || record(&world).lease.voters.iter().map(|voter| voter.relay()).eq(now.issuers.keys().copied());
-        until_slowly("it votes on the lease", seconds(150), votes).await;
+        until_slowly("the node is a lease voter", seconds(150), votes).await;
         sleep(seconds(5)).await;
         world.crash(CPH);
         moved(&world, BER, seconds(20)).await;
@@ -96,7 +104,7 @@ fn lost_control_nodes_are_rejected_with_reason_when_they_return() {
             world.start(index).await.unwrap();
         }
         let group = world.hosts[CPH].node.as_ref().unwrap().control().group().unwrap().clone();
-        until("it leads", seconds(10), || group.is_leader()).await;
+        until("the node is the leader", seconds(10), || group.is_leader()).await;
         let term = group.status().term;
         sleep(seconds(30)).await;
         assert_eq!((group.is_leader(), group.status().term), (true, term));

@@ -17,7 +17,7 @@ use crate::{
 async fn strict(seed: u64) -> World {
     let world = world(seed, &[DB, PAR], &good("v1"), |spec| spec.prove_after_seconds = Some(1)).await;
     proven(&world).await;
-    until("another node may take it over", seconds(20), || record(&world).lease.wanted == Wanted::Running).await;
+    until("failover is enabled", seconds(20), || record(&world).lease.wanted == Wanted::Running).await;
     sleep(seconds(2)).await;
     assert_eq!(place(&world), Some(host(DB)));
     world
@@ -127,8 +127,10 @@ fn reload_sends_no_requests_to_unready_replica() {
     run(|| async {
         let program = good("v1").with(Defect::Hang, Duration::ZERO).only_on(host(WEB));
         let mut world = world(943, &[WEB, DB], &program, |spec| spec.policy = TWO).await;
-        until("both run", seconds(20), || world.replicas.started() == 2 && reported_condition(&world, DB).is_healthy())
-            .await;
+        until("both replicas run", seconds(20), || {
+            world.replicas.started() == 2 && reported_condition(&world, DB).is_healthy()
+        })
+        .await;
         let client = world.hosts[WEB].applications.clone();
         let reloading = async {
             world.reload(WEB).await.unwrap();
@@ -142,17 +144,17 @@ fn reload_sends_no_requests_to_unready_replica() {
 fn trial_progress_and_failure_record_survive_reloads() {
     run(|| async {
         let mut world = world(944, &[DB, PAR], &good("v1"), |spec| spec.prove_after_seconds = Some(20)).await;
-        until("it is healthy", seconds(20), || reported_condition(&world, DB).is_healthy()).await;
+        until("the replica is healthy", seconds(20), || reported_condition(&world, DB).is_healthy()).await;
         let since = reported_condition(&world, DB).running.unwrap().healthy_since;
         for _ in 0..5 {
             world.reload(DB).await.unwrap();
             sleep(seconds(5)).await;
         }
-        assert_eq!(record(&world).history().last_proven(), Some(1), "although no worker has seen it for 20 s");
+        assert_eq!(record(&world).history().last_proven(), Some(1), "the trial should continue across reloads");
         assert_eq!(reported_condition(&world, DB).running.unwrap().healthy_since, since);
 
         world.replicas.exit(&api());
-        until("the leader hears of it", seconds(5), || reported_condition(&world, DB).failure.is_some()).await;
+        until("the failure is reported", seconds(5), || reported_condition(&world, DB).failure.is_some()).await;
         let failure = reported_condition(&world, DB).failure;
         sleep(seconds(2)).await;
         world.reload(DB).await.unwrap();
@@ -161,7 +163,7 @@ fn trial_progress_and_failure_record_survive_reloads() {
 
         // Health checks also continue.
         world.replicas.afflict(&api(), host(DB), Some(Defect::Unhealthy));
-        until("it is restarted", seconds(120), || world.replicas.started() == 3).await;
+        until("the replica is restarted", seconds(120), || world.replicas.started() == 3).await;
     });
 }
 
@@ -192,11 +194,11 @@ fn stopping_replica_gets_no_requests_after_reload() {
         .await;
         proven(&world).await;
         world.replicas.afflict(&api(), host(WEB), Some(Defect::Hang));
-        until("it has failed", seconds(20), || reported_condition(&world, WEB).failure.is_some()).await;
+        until("the failure is reported", seconds(20), || reported_condition(&world, WEB).failure.is_some()).await;
         let client = world.hosts[WEB].applications.clone();
         let reloading = async {
             world.reload(WEB).await.unwrap();
-            until("it is replaced", seconds(40), || world.replicas.started() == 3).await;
+            until("the replica is replaced", seconds(40), || world.replicas.started() == 3).await;
         };
         assert_eq!(unanswered(client, Box::pin(reloading)).await, []);
     });
@@ -261,7 +263,7 @@ fn two_replicas_never_run_during_random_worker_restarts() {
             world.fabric.heal();
             sleep(seconds(45)).await;
             assert_eq!((place(&world).is_some(), world.replicas.doubles()), (true, vec![]), "seed {seed}");
-            assert!(world.replicas.started() > 2, "seed {seed} moved nothing");
+            assert!(world.replicas.started() > 2, "seed {seed} caused no move");
         });
     }
 }

@@ -35,7 +35,7 @@ async fn expect(world: &World, what: &str, limit: u64, is: impl Fn() -> bool) {
     let began = Instant::now();
     while !is() {
         let runs = runs(world);
-        assert!(began.elapsed() < seconds(limit), "not in time: {what}\n{runs:?}\n{:#?}", record(world));
+        assert!(began.elapsed() < seconds(limit), "timed out: {what}\n{runs:?}\n{:#?}", record(world));
         assert!(runs.iter().filter(|(_, status)| status.is_none()).count() <= 1, "{runs:?}");
         let is_early = |version: &String| version != "v1" && !runs.contains(&ran(version, Some(0)));
         assert!(!versions(world).iter().any(is_early), "{runs:?}");
@@ -70,7 +70,7 @@ fn command_runs_once_across_leader_changes_and_not_on_restart_or_rollback() {
             for (count, wait) in [(0, 0), (1, 0), (1, 8)] {
                 await_start(&world, count).await;
                 sleep(seconds(wait)).await;
-                expect(&world, "there is a leader", 20, || world.leader().is_some()).await;
+                expect(&world, "a leader is elected", 20, || world.leader().is_some()).await;
                 assert_eq!(replicas(&world), before);
                 let leader = world.leader().unwrap();
                 world.kill(leader);
@@ -85,8 +85,10 @@ fn command_runs_once_across_leader_changes_and_not_on_restart_or_rollback() {
 
             let updated = replicas(&world);
             order(&world, ReplicaOrder::Restart).await;
-            expect(&world, "it restarts", 90, || replicas(&world).iter().all(|replica| !updated.contains(replica)))
-                .await;
+            expect(&world, "the replicas restart", 90, || {
+                replicas(&world).iter().all(|replica| !updated.contains(replica))
+            })
+            .await;
             change(&world, WorkloadAction::Rollback { name: api(), revision: 1 }).await;
             ends_as(&world, RolloutState::RolledBack).await;
             assert_eq!(runs(&world), [ran("v2", Some(0))]);
@@ -133,7 +135,7 @@ fn command_stops_when_partitioned_node_loses_lease_and_is_not_rerun() {
         deploy(&world, &second(), command(600, 0)).await;
         await_start(&world, 1).await;
         sleep(seconds(20)).await;
-        assert_eq!(runs(&world), [ran("v2", None)], "it outlasts its first deadline");
+        assert_eq!(runs(&world), [ran("v2", None)], "the command should outlast its first deadline");
         cut(&world, A, &[0, 1, 2], true);
         ends_as(&world, RolloutState::RolledBack).await;
         assert_failed(&world, "its node became unreachable");
@@ -175,7 +177,7 @@ fn newer_update_stops_running_command_first_and_workload_stop_waits_for_it() {
         await_start(&world, 2).await;
         assert_eq!(versions(&world), ["v1"; 3]);
         order(&world, ReplicaOrder::Stop).await;
-        expect(&world, "it has stopped", 30, || record(&world).stopped.is_some()).await;
+        expect(&world, "the workload has stopped", 30, || record(&world).stopped.is_some()).await;
         assert!(runs(&world).iter().all(|(_, status)| status.is_some()));
 
         order(&world, ReplicaOrder::Start).await;
@@ -194,7 +196,7 @@ fn first_replica_waits_for_command_and_retry_reruns_it() {
             let world = running(466, policy, Level::NEWEST).await;
             let spec = record(&world).spec;
             order(&world, ReplicaOrder::Stop).await;
-            expect(&world, "it has stopped", 30, || record(&world).stopped.is_some()).await;
+            expect(&world, "the workload has stopped", 30, || record(&world).stopped.is_some()).await;
             change(&world, WorkloadAction::Remove { name: api(), is_vouched: false }).await;
             let spec = Box::new(WorkloadSpec { program: program(&second()), before_rollout: command(1, 1), ..spec });
             change(&world, WorkloadAction::Put { name: api(), spec, changed: None }).await;
@@ -226,7 +228,7 @@ fn update_fixes_crash_looping_strict_workload() {
         let hopeless = SimProgram::good("v1", Some(PORT)).with(Defect::Crash, Duration::ZERO);
         let spec = WorkloadSpec { program: program(&hopeless), before_rollout: Vec::new(), ..record(&world).spec };
         order(&world, ReplicaOrder::Stop).await;
-        expect(&world, "it has stopped", 30, || record(&world).stopped.is_some()).await;
+        expect(&world, "the workload has stopped", 30, || record(&world).stopped.is_some()).await;
         change(&world, WorkloadAction::Remove { name: api(), is_vouched: false }).await;
         change(&world, WorkloadAction::Put { name: api(), spec: Box::new(spec), changed: None }).await;
         sleep(seconds(10)).await;
@@ -268,7 +270,7 @@ fn operator_command_stops_when_client_disconnects_or_replica_stops() {
             sleep(seconds(1)).await;
             assert_eq!(runs(&world), [ran("v1", Some(7)), ran("v1", Some(137)), ran("v1", None)]);
             order(&world, ReplicaOrder::MoveTo(world.hosts[HOSTS[1]].id.unwrap())).await;
-            expect(&world, "it is stopped", 60, || runs(&world)[2] == ran("v1", Some(0))).await;
+            expect(&world, "the command finishes", 60, || runs(&world)[2] == ran("v1", Some(0))).await;
         });
     }
 }

@@ -108,7 +108,7 @@ impl Fleet {
 
     /// The state of a control node, once it has applied its whole log.
     async fn state(&self, index: usize) -> Arc<ClusterState> {
-        until("a control node leads", seconds(30), || self.world.leader().is_some()).await;
+        until("there is a leader", seconds(30), || self.world.leader().is_some()).await;
         let leader = self.node(self.world.leader().unwrap()).control().consensus.as_ref().unwrap();
         leader.read_index().await.unwrap();
         sleep(seconds(1)).await;
@@ -182,7 +182,7 @@ fn fleet_resumes_with_stored_state_links_and_workloads() {
                 .await;
             }
             let vote: VoteRecord = codec::decode(&vote.unwrap()).unwrap();
-            assert!(replicas.running(&name("strict")).unwrap().1 > vote.highest, "a fencing token only grows");
+            assert!(replicas.running(&name("strict")).unwrap().1 > vote.highest, "a fencing token must never decrease");
         }
         for index in 0..HOSTS.len() {
             let rows = fleet.node(index).registry().rows(ROWS_SECONDS);

@@ -33,7 +33,7 @@ const CHANGED: &[(&str, &str, &str)] = &[
 fn files(release: Release) -> Vec<RecordingFile> {
     let texts = release.unpack("recordings", ".");
     let values = serde_json::Deserializer::from_slice(&texts).into_iter::<serde_json::Value>();
-    values.map(|value| read(&value.unwrap().to_string()).expect("the file is a recording")).collect()
+    values.map(|value| read(&value.unwrap().to_string()).expect("the file should be a valid recording")).collect()
 }
 
 #[test]

@@ -195,7 +195,10 @@ mod tests {
             let mut wanted = shop();
             change(&mut wanted);
             let found = changes(&shop(), &wanted).join(" ");
-            assert!(found == expected || expected == "containers" && !found.is_empty(), "{found}, not {expected}");
+            assert!(
+                found == expected || expected == "containers" && !found.is_empty(),
+                "expected {expected}, found {found}"
+            );
         }
     }
 

@@ -323,7 +323,7 @@ mod tests {
             .map(|at| TraceSpan { after_us: at, ..step("a", "x", 0, 50) })
             .collect();
         let scale = Scale::from_steps(&steps);
-        assert_eq!(scale.0.len(), 2, "one gap of five seconds");
+        assert_eq!(scale.0.len(), 2, "expected one five-second gap");
         let places: Vec<f64> = steps.iter().map(|step| scale.x(step.after_us)).collect();
         assert!(places.windows(2).all(|pair| pair[0] < pair[1]), "{places:?}");
         assert!(places.iter().all(|x| (LEFT..=RIGHT).contains(x)), "{places:?}");

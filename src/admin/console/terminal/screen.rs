@@ -418,13 +418,13 @@ mod tests {
         keys(&mut screen, "jl");
         assert_eq!(screen.address(), "/api/console/tree?node=web&open=node,node/links");
         assert_eq!(shown(&mut screen), 72);
-        assert_eq!(screen.at, 1, "the selection stays");
+        assert_eq!(screen.at, 1, "the selection should not move");
         keys(&mut screen, "h");
         assert_eq!(shown(&mut screen), 2);
         keys(&mut screen, "kh");
         assert_eq!(shown(&mut screen), 1);
         keys(&mut screen, "h");
-        assert_eq!(screen.page, "/", "a closed branch goes back");
+        assert_eq!(screen.page, "/", "going left from a closed branch should leave the page");
     }
 
     #[test]

@@ -80,7 +80,7 @@ mod tests {
     fn consecutive_entries_with_same_fault_are_merged() {
         let mesh = faulty(12, 3);
         let stretches = mesh.stretches();
-        assert_eq!(stretches.len(), 6, "calm, an outage, calm, a broken pair, calm, and now");
+        assert_eq!(stretches.len(), 6, "expected healthy, outage, healthy, broken pair, healthy, now");
         assert!(stretches.windows(2).all(|pair| pair[0].to == pair[1].from), "{stretches:?}");
         assert_eq!(stretches.last().unwrap().to, NOW);
         assert_eq!(stretches[1].describe(), "sgp-4 received no new connections");

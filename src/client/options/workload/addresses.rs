@@ -201,7 +201,7 @@ mod tests {
         let before = from("http://a.org https://*.b.org");
         let lost = replaced(&before, &from("https://A.org/ https://c.org"));
         assert!(lost.len() == 1 && lost[0].starts_with("edge no longer serves https://*.b.org, because "), "{lost:?}");
-        assert!(replaced(&before, &BTreeMap::new()).is_empty(), "--no-from says what it does");
+        assert!(replaced(&before, &BTreeMap::new()).is_empty(), "an explicit --no-from needs no warning");
         assert!(replaced(&from("127.0.0.1:80"), &from("127.0.0.1:81")).is_empty());
 
         let odd = odd_paths(&from("http://* http://a.org/api/* http://a.org/b,https://c.org http://a.org/d,e"));

@@ -46,7 +46,7 @@ fn adopted(lines: &[&str]) -> Vec<Mount> {
         }
     }
     let settled = settled(&mounted, &[], &[]).unwrap();
-    assert_eq!(settled.new, [], "an adoption makes nothing");
+    assert_eq!(settled.new, [], "an adoption should create no mounts");
     settled.mounts
 }
 
@@ -76,8 +76,8 @@ fn new_workload_derives_mount_sources_from_its_name() {
     ];
     assert_eq!(shown(&found), expected);
     let place = |target: &str| found.new.iter().position(|new| new.wanted.mount.target == target).unwrap();
-    assert!(place("/b") < place("/a"), "a directory is filled before one inside it");
-    assert_eq!(found.new[place("/f")].wanted.creation, None, "no directory takes the place of a socket");
+    assert!(place("/b") < place("/a"), "a parent directory must be filled first");
+    assert_eq!(found.new[place("/f")].wanted.creation, None, "a directory must not replace a socket");
 }
 
 #[test]

@@ -103,7 +103,7 @@ impl Channel {
         let mut control = SendAncillaryBuffer::new(&mut space);
         if !descriptors.is_empty() {
             let has_room = control.push(SendAncillaryMessage::ScmRights(descriptors));
-            assert!(has_room, "the space is that of the largest packet");
+            assert!(has_room, "the buffer fits the largest packet");
         }
         let kind = [kind];
         let slices = [IoSlice::new(&kind), IoSlice::new(text)];

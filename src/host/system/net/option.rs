@@ -55,17 +55,17 @@ mod tests {
     #[test]
     fn peer_that_acks_zero_window_probes_is_not_unresponsive() {
         let mut info = [0; TCP_INFO_BYTES];
-        assert_eq!(read(&info), None, "it has acknowledged all");
+        assert_eq!(read(&info), None, "all data is acknowledged");
         info[144..148].copy_from_slice(&70_000_u32.to_ne_bytes());
         info[56..60].copy_from_slice(&90_000_u32.to_ne_bytes());
-        assert_eq!(read(&info), Some(Duration::ZERO), "its window is full, and it has answered a probe");
+        assert_eq!(read(&info), Some(Duration::ZERO), "the peer acknowledged a zero-window probe");
         info[3] = 1;
         assert_eq!(read(&info), Some(Duration::ZERO), "one probe may be lost");
         info[3] = 2;
-        assert_eq!(read(&info), Some(Duration::from_secs(90)), "two probes were not answered");
+        assert_eq!(read(&info), Some(Duration::from_secs(90)), "two probes were not acknowledged");
         info[3] = 0;
         info[2] = 1;
         info[24] = 5;
-        assert_eq!(read(&info), Some(Duration::from_secs(90)), "a retransmission was not answered");
+        assert_eq!(read(&info), Some(Duration::from_secs(90)), "a retransmission was not acknowledged");
     }
 }

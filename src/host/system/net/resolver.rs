@@ -213,7 +213,7 @@ mod tests {
 
         results.send(Ok(at(2))).unwrap();
         finish_lookups(&resolver).await;
-        assert_eq!(resolver.resolve(NAME).await.unwrap(), at(2), "a late answer is kept");
+        assert_eq!(resolver.resolve(NAME).await.unwrap(), at(2), "a late response should be cached");
     }
 
     #[tokio::test(start_paused = true)]

@@ -44,7 +44,7 @@ fn varint_grows_one_byte_per_seven_bits() {
     {
         assert_eq!(Writer::default().integer(value).0, bytes(hex));
     }
-    assert_eq!(Reader(&bytes("c00025")).integer(), Some(37), "longer than it has to be");
+    assert_eq!(Reader(&bytes("c00025")).integer(), Some(37), "a non-minimal encoding should be accepted");
 }
 
 #[test]

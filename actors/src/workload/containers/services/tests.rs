@@ -285,7 +285,7 @@ fn early_exit_is_tolerated_while_services_started_together_come_up() {
     bench.renew(changed(all(), &["web"]));
     bench.steps();
     bench.exit("web", 1).steps();
-    assert_eq!(bench.failure(), "its service web stopped with exit status 1", "nothing else started this time");
+    assert_eq!(bench.failure(), "its service web stopped with exit status 1", "no other service was starting");
 }
 
 #[test]
@@ -314,8 +314,8 @@ fn service_takes_requests_based_only_on_its_own_state() {
         ("the main service is replaced", |bench| _ = bench.renew(changed(shop(), &["web"])), true),
         ("the main service has exited", |bench| _ = bench.exit("web", 1).steps(), true),
         ("it is replaced", |bench| _ = bench.renew(changed(shop(), &["worker"])), false),
-        ("it has exited", |bench| _ = bench.exit("worker", 1), false),
-        ("it is starting", |bench| bench.newest("worker").health = Some(health(None)), false),
+        ("the worker has exited", |bench| _ = bench.exit("worker", 1), false),
+        ("the worker is starting", |bench| bench.newest("worker").health = Some(health(None)), false),
         ("it is unhealthy", |bench| _ = bench.check("worker", false), false),
         ("the command before the rollout is due", |bench| bench.services.timing.awaits_command = true, false),
     ];
@@ -340,7 +340,7 @@ fn service_sharing_a_network_namespace_is_replaced_with_its_owner() {
 #[test]
 fn original_runs_until_it_exits_or_changes_and_is_sealed_before_its_clone_starts() {
     let mut bench = Bench::adopted();
-    assert_eq!(bench.check("worker", false).wait(3_600).steps(), "", "it was adopted in that state");
+    assert_eq!(bench.check("worker", false).wait(3_600).steps(), "", "the service was already unhealthy when adopted");
     assert_eq!((bench.wait(3_600).steps(), bench.failure()), (String::new(), String::new()));
     assert_eq!(bench.exit("worker", 1).steps(), "seal worker, create worker, start worker");
     bench.renew(changed(shop(), &["web"]));

@@ -7,7 +7,7 @@ const PORT: u16 = 8_080;
 /// The status while the replica runs on node 1. `edit` changes the reports of node 1 and of the spare, node 2.
 fn with_spare(heard: u64, edit: impl FnOnce(&mut FleetReport, &mut FleetReport)) -> WorkloadStatus {
     let mut state = with_members(Wanted::Running);
-    state.workloads.workloads.get_mut(&api()).expect("it was added").spec.port = Some(PORT);
+    state.workloads.workloads.get_mut(&api()).expect("the workload exists").spec.port = Some(PORT);
     let mut holder = report(Some(7), None);
     let mut spare = report(None, None);
     edit(&mut holder, &mut spare);
@@ -23,14 +23,19 @@ fn with_spare(heard: u64, edit: impl FnOnce(&mut FleetReport, &mut FleetReport))
 }
 
 fn outcome_without_holder(status: &WorkloadStatus) -> Outcome {
-    status.verdict.as_ref().and_then(|verdict| verdict.for_replica("n1")).expect("it has a forecast").outcome
+    status
+        .verdict
+        .as_ref()
+        .and_then(|verdict| verdict.for_replica("n1"))
+        .expect("the replica should have a forecast")
+        .outcome
 }
 
 #[test]
 fn node_whose_port_is_taken_is_no_spare() {
     for (what, heard, socket, expected) in [
         ("the port is free", 8_000, None, Outcome::TakenOver),
-        ("another program has it", 8_000, Some(2), Outcome::Stops),
+        ("another program holds the port", 8_000, Some(2), Outcome::Stops),
         ("both nodes share a host", 8_000, Some(1), Outcome::TakenOver),
         ("the report is older than the replica", 0, Some(2), Outcome::TakenOver),
     ] {

@@ -10,7 +10,7 @@ use super::*;
 
 fn containers(change: impl FnOnce(&mut WorkloadRecord)) -> ClusterState {
     let mut state = agreed(Wanted::Running);
-    let record = state.workloads.workloads.get_mut(&api()).expect("it was added");
+    let record = state.workloads.workloads.get_mut(&api()).expect("the workload exists");
     record.spec.program.containers = Some(ContainerSpec::default());
     change(record);
     state

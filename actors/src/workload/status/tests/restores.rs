@@ -31,14 +31,14 @@ fn with_standby() -> ClusterState {
 }
 
 fn record_in(state: &mut ClusterState) -> &mut WorkloadRecord {
-    state.workloads.workloads.get_mut(&api()).expect("it was added")
+    state.workloads.workloads.get_mut(&api()).expect("the workload exists")
 }
 
 /// The reports of the nodes 1 to 3, of which none runs a replica.
 fn reports(archivists: Vec<(u64, ArchivistReport)>) -> BTreeMap<NodeId, FleetReport> {
     let mut reports: BTreeMap<_, _> = (1..=3).map(|node| (NodeId(node), report(None, None))).collect();
     for (node, archivist) in archivists {
-        reports.get_mut(&NodeId(node)).expect("it reports").workloads.archivists.insert(api(), archivist);
+        reports.get_mut(&NodeId(node)).expect("the node has a report").workloads.archivists.insert(api(), archivist);
     }
     reports
 }
@@ -87,7 +87,7 @@ fn only_copies_that_can_be_restored_are_listed() {
         (3, keeping(&[(0x40, KeptKind::Newest)])),
     ]);
     let (status, _) = status_and_problems(with_standby(), all.clone());
-    assert_eq!(ids(&status), ["c2-30", "c1-20", "c2-10"], "node 3 has no part in the data");
+    assert_eq!(ids(&status), ["c2-30", "c1-20", "c2-10"], "node 3 is neither owner nor standby");
     assert_eq!(status.earlier_bytes, 10);
 
     let mut released = with_standby();
@@ -151,7 +151,7 @@ fn outdated_data_is_reported_only_for_the_current_owner() {
     for (node, since, expected) in [(2, 1, true), (2, 0, false), (3, 1, false)] {
         let archivist = ArchivistReport { set_back_since: Some(since), ..keeping(&[]) };
         let (status, problems) = status_and_problems(with_standby(), reports(vec![(node, archivist)]));
-        let data = status.data.expect("it has a standby");
+        let data = status.data.expect("the workload has a standby");
         assert_eq!(data.loss().is_some_and(|trouble| trouble.reason == SET_BACK), expected, "{node} {since}");
         assert_eq!(with_code(&problems, "WORKLOAD_DATA_LOST").is_some(), expected, "{node} {since}");
     }
@@ -165,14 +165,19 @@ fn interrupted_restore_is_a_problem_but_a_running_restore_is_not() {
     };
     let (status, problems) = status_and_problems(with_standby(), half());
     assert_eq!(status.state, WorkloadState::Down);
-    let message = &with_code(&problems, "WORKLOAD_HALF_RESTORED").expect("it cannot start").message;
+    let message = &with_code(&problems, "WORKLOAD_HALF_RESTORED").expect("the problem should be reported").message;
     assert!(message.ends_with("until n1 has rolled back an interrupted restore: the disk·is full"), "{message}");
 
     let mut state = with_standby();
     record_in(&mut state).restores.current = Some(writing());
     let (status, problems) = status_and_problems(state, half());
     assert_eq!(status.state, WorkloadState::Degraded);
-    assert!(status.reason.expect("it is stopped").starts_with("its data is being restored to restore point c2-a: "));
+    assert!(
+        status
+            .reason
+            .expect("the status should have a reason")
+            .starts_with("its data is being restored to restore point c2-a: ")
+    );
     for code in ["WORKLOAD_DOWN", "WORKLOAD_FEW_COPIES", "WORKLOAD_HALF_RESTORED"] {
         assert_eq!(with_code(&problems, code), None);
     }
@@ -185,7 +190,11 @@ fn a_restore_that_was_cancelled_after_its_last_write_counts_as_done() {
         let result = Err("it was cancelled".to_owned());
         record_in(&mut state).restores.outcome = Some(RestoreOutcome { restore: writing(), ended: NOW, result });
         let (status, _) = status_and_problems(state, reports(vec![(1, ArchivistReport { restored, ..keeping(&[]) })]));
-        assert_eq!(status.last_restore.expect("one has ended").failure.is_some(), has_failed, "{restored:?}");
+        assert_eq!(
+            status.last_restore.expect("a restore should have finished").failure.is_some(),
+            has_failed,
+            "{restored:?}"
+        );
     }
 }
 
@@ -233,9 +242,9 @@ fn failed_backup_shows_its_cause_and_a_hint() {
     let error = BackupError::new(BackupCause::NoRestic, "restic is missing");
     record_in(&mut state).backups.log.failure = Some(FailedBackup { ended: NOW, node: NodeId(2), count: 1, error });
     let (status, problems) = status_and_problems(state, reports(Vec::new()));
-    let backup = status.backup.expect("backups are on");
+    let backup = status.backup.expect("backups are enabled");
     assert_eq!(backup.failure.as_ref().map(|failure| failure.cause), Some(BackupFault::NoRestic));
-    let problem = with_code(&problems, "BACKUP_FAILED").expect("it has failed");
+    let problem = with_code(&problems, "BACKUP_FAILED").expect("the failure should be reported");
     assert_eq!(problem.message, "the backup of workload api failed on n2: restic is missing");
     assert_eq!(problem.hint, "Install restic on n2, and try again: postroad backups run api");
 }

@@ -62,7 +62,7 @@ fn unconfirmed_primary_loses_connections_when_demoted_unreachable_or_unlisted() 
     let (mut successor, _) = heard_others(&NODES);
     let misses = [1, 2, 3].map(|_| probed(&mut successor, 30_000, "a", failed(ProbeErrorKind::Connection)));
     assert_eq!(misses.each_ref().map(|effects| closed(effects)), [None, None, Some(None)]);
-    assert_eq!(closed(&heard_others(&["b", "c"]).1), Some(None), "it is no longer listed");
+    assert_eq!(closed(&heard_others(&["b", "c"]).1), Some(None), "the primary is no longer listed");
 }
 
 #[test]

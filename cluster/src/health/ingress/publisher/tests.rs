@@ -21,16 +21,16 @@ fn address_state_combines_probe_results_and_its_nodes_reports() {
     // A letter for each node: `+` reaches node 1, `-` misses it, `.` has no opinion, and `x` has not reported.
     for (what, letters, second, before, expected) in [
         ("a dead host", "x--", 15, Reached, Dead),
-        ("before its probers are sure", "x..", 15, Reached, Dead),
+        ("probers are still unsure", "x..", 15, Reached, Dead),
         ("one of two hosts", "x-", 15, Reached, Dead),
         ("a host that has only lost the leader", "x+-", 15, Reached, Reached),
         ("one prober cannot keep a dead host", "x+---", 15, Reached, Dead),
         ("a closed port", ".--", 15, Reached, Unreached),
-        ("one prober cannot take a host out", ".-.", 15, Reached, Reached),
+        ("one prober cannot remove a host", ".-.", 15, Reached, Reached),
         ("a new leader removes no node", "x..", 5, Reached, Reached),
-        ("and restores no node", "xxx", 5, Dead, Dead),
+        ("a new leader restores no node", "xxx", 5, Dead, Dead),
         ("a host that has booted", "...", 15, Dead, Unreached),
-        ("and answers", ".+.", 15, Unreached, Reached),
+        ("a booted host that responds", ".+.", 15, Unreached, Reached),
         ("the last host", ".xx", 15, Dead, Reached),
     ] {
         let mut agreed = Agreed::default();
@@ -71,23 +71,23 @@ fn command_runs_serially_with_the_newest_list_and_retries_until_it_succeeds() {
     let mut publisher = Publisher::new(true);
     for (what, second, event, expected) in [
         ("a follower", 90, changed(&[1, 2, 3]), None),
-        ("is elected", 100, Event::LeadershipChanged { term: Some(1) }, None),
-        ("the previous leader's run may last", 110, Event::VoteTimer, None),
-        ("now it has ended", 115, Event::VoteTimer, run(1, "a.test", &[1, 2, 3])),
+        ("the node is elected", 100, Event::LeadershipChanged { term: Some(1) }, None),
+        ("the previous leader's run may still be active", 110, Event::VoteTimer, None),
+        ("the previous run has ended", 115, Event::VoteTimer, run(1, "a.test", &[1, 2, 3])),
         ("one at a time", 116, changed(&[1, 2]), None),
-        ("a failure holds up no other name", 117, failed(), run(1, "b.test", &[9])),
+        ("a failure does not block other names", 117, failed(), run(1, "b.test", &[9])),
         ("the newest list", 118, done(), run(1, "a.test", &[1, 2])),
-        ("it fails again", 119, failed(), None),
-        ("a pause", 125, Event::VoteTimer, None),
-        ("it is repeated", 130, Event::VoteTimer, run(1, "a.test", &[1, 2])),
-        ("and succeeds", 131, done(), None),
+        ("a second failure", 119, failed(), None),
+        ("during the backoff", 125, Event::VoteTimer, None),
+        ("the retry starts", 130, Event::VoteTimer, run(1, "a.test", &[1, 2])),
+        ("the retry succeeds", 131, done(), None),
         ("nothing is due", 900, Event::VoteTimer, None),
         ("a change", 901, changed(&[1]), run(1, "a.test", &[1])),
         ("another node leads", 902, Event::LeadershipChanged { term: None }, None),
-        ("and repeats it", 903, failed(), None),
+        ("the retry is left to the new leader", 903, failed(), None),
         ("a later term", 950, Event::LeadershipChanged { term: Some(3) }, None),
-        ("begins with every name", 965, Event::VoteTimer, run(3, "a.test", &[1])),
-        ("also an unchanged one", 966, done(), run(3, "b.test", &[9])),
+        ("a new term publishes every name", 965, Event::VoteTimer, run(3, "a.test", &[1])),
+        ("unchanged names are published too", 966, done(), run(3, "b.test", &[9])),
     ] {
         assert_eq!(step(&mut publisher, second, event).pop(), expected, "{what}");
     }

@@ -55,5 +55,5 @@ fn overloaded_end_defers_probe_rounds_until_it_recovers() {
     assert_eq!(probes(&mut late), 0);
     set_grace(&mut late, Duration::ZERO);
     assert_eq!(probes(&mut late), usual);
-    assert_eq!(probes(&mut late), 0, "then it rests");
+    assert_eq!(probes(&mut late), 0, "probing should stop after the deferred round");
 }

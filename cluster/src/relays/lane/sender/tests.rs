@@ -42,11 +42,11 @@ fn resends_undelivered_data_however_the_lane_closes() {
     let shared = Tick(RelayState { is_shared: true, ..HEALTHY });
     let cases = [
         ("the last acknowledgement is lost", vec![ApplicationEnded, received(90)], whole.clone(), LaneEnd::Finished),
-        ("the circuit comes", vec![shared, received(90)], whole.clone(), LaneEnd::Moved),
+        ("the circuit moves to the lane's relay", vec![shared, received(90)], whole.clone(), LaneEnd::Moved),
         ("the relay drains", vec![drains, received(90)], whole, LaneEnd::Draining),
         ("the receiver notices a loss", vec![received(40)], lost.clone(), LaneEnd::Broken),
-        ("both ends detect it simultaneously", vec![Broken, received(40)], lost.clone(), LaneEnd::Broken),
-        ("it is cut short at its end", vec![ApplicationEnded, received(40)], lost, LaneEnd::Broken),
+        ("both ends detect the loss simultaneously", vec![Broken, received(40)], lost.clone(), LaneEnd::Broken),
+        ("the lane is truncated at the end", vec![ApplicationEnded, received(40)], lost, LaneEnd::Broken),
         ("nothing was in flight", vec![received(90)], cut, LaneEnd::Broken),
     ];
     for (name, events, expected, end) in cases {
@@ -102,10 +102,10 @@ fn window_follows_a_longer_path_but_not_the_lanes_own_queue() {
 fn grace_period_keeps_only_lanes_with_pending_work_open() {
     type Step = fn(&mut Sender, u64);
     let cases: [(&str, Step, _); 4] = [
-        ("all has arrived", |sender, ms| _ = on(sender, ms, Acknowledged(MIB as u64)), Some(3_250)),
+        ("all data has arrived", |sender, ms| _ = on(sender, ms, Acknowledged(MIB as u64)), Some(3_250)),
         ("an acknowledgement is late", |_, _| {}, None),
         (
-            "its flows wait for credit",
+            "flows are waiting for credit",
             |sender, ms| {
                 on(sender, ms, Acknowledged(MIB as u64));
                 sender.expect_more(at(ms));
@@ -113,7 +113,7 @@ fn grace_period_keeps_only_lanes_with_pending_work_open() {
             None,
         ),
         (
-            "its application writes on",
+            "the application keeps writing",
             |sender, ms| {
                 on(sender, ms, Sealed(100));
                 on(sender, ms, Acknowledged(sender.sealed));
@@ -150,7 +150,7 @@ fn rejects_protocol_violations() {
     for event in messages.into_iter().chain([Acknowledged(91)]) {
         let mut sender = sending(90);
         assert_eq!(on(&mut sender, 1, Acknowledged(40)), [Release(40)]);
-        assert_eq!(on(&mut sender, 1, Acknowledged(30)), [], "a relay may repeat one");
+        assert_eq!(on(&mut sender, 1, Acknowledged(30)), [], "an old acknowledgement should be ignored");
         assert_eq!(sender.on(at(2), event, &mut Vec::new()), Err(Violation), "{event:?}");
     }
 }
@@ -161,12 +161,12 @@ fn unusable_lane_closes_with_a_reason() {
     type Heard = fn(u64) -> Event;
     let cases: [(&str, usize, RelayState, Heard, _); 7] = [
         ("a dead relay", MIB, dead, |_| Acknowledged(0), Some((150, LaneEnd::Unreachable))),
-        ("one that swallows", MIB, HEALTHY, |_| Acknowledged(0), Some((1_025, LaneEnd::Stalled))),
-        ("one that trickles", MIB, HEALTHY, Acknowledged, Some((1_025, LaneEnd::Stalled))),
-        ("one that throttles", MIB, HEALTHY, |ms| Acknowledged(ms * 100), Some((1_025, LaneEnd::Slow))),
+        ("a relay that drops data", MIB, HEALTHY, |_| Acknowledged(0), Some((1_025, LaneEnd::Stalled))),
+        ("a relay that trickles data", MIB, HEALTHY, Acknowledged, Some((1_025, LaneEnd::Stalled))),
+        ("a relay that throttles", MIB, HEALTHY, |ms| Acknowledged(ms * 100), Some((1_025, LaneEnd::Slow))),
         ("an application that reads nothing", MIB, dead, |_| Event::Message(Busy), None),
-        ("one that writes little", 100, HEALTHY, |_| Acknowledged(100), Some((1_025, LaneEnd::Idle))),
-        ("lost probes alone", 8 * MIB, dead, |ms| Acknowledged(ms * 1_000), None),
+        ("an application that writes little", 100, HEALTHY, |_| Acknowledged(100), Some((1_025, LaneEnd::Idle))),
+        ("only probes are lost", 8 * MIB, dead, |ms| Acknowledged(ms * 1_000), None),
     ];
     for (name, bytes, relay, heard, expected) in cases {
         let mut sender = sending(bytes);

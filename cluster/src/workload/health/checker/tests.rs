@@ -205,7 +205,7 @@ fn start_delayed_by_the_engine_is_not_a_failure() {
         let replica = Watched { may_move, ..containers() };
         fixture.run(&replica, 500_000, |_| false).silence = None;
         fixture.run(&replica, 600_000, |at| at > 590_000);
-        assert_eq!(fixture.reported.is_empty(), !others.is_empty(), "its start period begins when the engine is back");
+        assert_eq!(fixture.reported.is_empty(), !others.is_empty(), "the start period begins when the engine recovers");
         assert_eq!((fixture.others, fixture.failures), (others, vec![]));
     }
 }

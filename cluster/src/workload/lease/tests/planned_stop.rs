@@ -22,9 +22,17 @@ fn a_keeper_waits_for_the_timeout_but_never_beyond_the_lease() {
     let extended = |ms| keeper::Event::Extended { deadline: deadline(ms) };
     let mut stopping = keeper();
     assert_eq!(on(&mut stopping, 1_000, keeper::Event::Stop), [keeper::Effect::Terminate, wake(6_000)]);
-    assert_eq!(on(&mut stopping.clone(), 6_000, keeper::Event::Timer)[0], keeper::Effect::Kill, "nobody renews");
+    assert_eq!(
+        on(&mut stopping.clone(), 6_000, keeper::Event::Timer)[0],
+        keeper::Effect::Kill,
+        "the lease was not renewed"
+    );
     assert_eq!(on(&mut stopping, 5_000, extended(12_000)), [wake(10_000)]);
-    assert_eq!(on(&mut stopping, 9_000, keeper::Event::Stop), [wake(10_000)], "it is asked once");
+    assert_eq!(
+        on(&mut stopping, 9_000, keeper::Event::Stop),
+        [wake(10_000)],
+        "the stop signal should be sent only once"
+    );
     assert_eq!(on(&mut stopping, 9_500, extended(60_000)), [wake(31_000)]);
     assert_eq!(on(&mut stopping, 31_000, keeper::Event::Timer)[0], keeper::Effect::Kill);
 
@@ -42,7 +50,7 @@ fn hung_keeper_is_killed_before_its_lease_expires() {
     on(&mut keeper, 1_000, keeper::Event::Extended { deadline: deadline(9_000) });
     assert_eq!(keeper.killed_at(at(1_000)), at(8_000));
     on(&mut keeper, 7_000, keeper::Event::Timer);
-    assert_eq!(keeper.killed_at(at(7_000)), at(17_000), "it has killed the replica, and may prove that");
+    assert_eq!(keeper.killed_at(at(7_000)), at(17_000), "the keeper gets extra time to confirm the kill");
 }
 
 /// The requests that a node sends when its timer fires.

@@ -27,11 +27,11 @@ fn shortening_revokes_only_long_deadlines_issued_before_it() {
         ("in order", vec![(1, extend(1)), (2, shorten(2))], 42),
         ("before an earlier extension", vec![(2, shorten(2)), (3, extend(1))], 42),
         ("twice", vec![(2, shorten(2)), (3, shorten(3))], 42),
-        ("after a later one", vec![(3, shorten(3)), (4, shorten(1)), (5, extend(2))], 43),
+        ("after a later shortening", vec![(3, shorten(3)), (4, shorten(1)), (5, extend(2))], 43),
         ("late", vec![(100, shorten(2))], 140),
         ("after a slow lease", vec![(5, renewal(5, Terms::SLOW)), (5, shorten(2))], 45),
         ("the lease remains valid", vec![(2, shorten(2)), (35, renewal(35, Terms::FAST))], 43),
-        ("and the lease ends", vec![(2, shorten(2)), (3, extend(2))], 602),
+        ("followed by a long extension", vec![(2, shorten(2)), (3, extend(2))], 602),
         ("after the lease has ended", vec![(3, extend(2)), (4, shorten(2))], 602),
     ] {
         let mut keeper = Keeper::new(at(0), distant(0)).unwrap();

@@ -77,15 +77,15 @@ impl Fleet {
 fn av35_a_lost_replica_is_replaced() {
     let mut fleet = fleet(Policy { replace_after_seconds: 20, ..Policy::default() });
     assert_eq!(fleet.serve(1_000, &[], &[]), None);
-    assert_eq!(fleet.serve(19, &[2], &[]), None, "a short silence moves nothing");
+    assert_eq!(fleet.serve(19, &[2], &[]), None, "a brief outage must not move the replica");
     assert_eq!(fleet.serve(1, &[2], &[]), Some(Change::Placed(nodes([4]))));
     fleet.place(&[4]);
     assert_eq!(fleet.serve(1, &[2], &[]), Some(Change::Leaving(NodeId(2))));
     fleet.record().placements.get_mut(&NodeId(2)).unwrap().is_leaving = true;
-    assert_eq!(fleet.serve(1_000, &[2], &[]), None, "it may still be running there");
+    assert_eq!(fleet.serve(1_000, &[2], &[]), None, "the replica may still be running on the lost node");
     assert_eq!(fleet.planner.next_node(&api()), Some(NodeId(5)));
     fleet.planner.agreed.nodes.get_mut(&NodeId(5)).unwrap().may_run = false;
-    assert_eq!(fleet.planner.next_node(&api()), Some(NodeId(2)), "once its last replica has stopped");
+    assert_eq!(fleet.planner.next_node(&api()), Some(NodeId(2)), "the node is reusable once its replica has stopped");
     assert_eq!(fleet.serve(1, &[], &[]), Some(Change::Vacated(NodeId(2))));
 
     // If no other node is available, the placement is kept.
@@ -103,7 +103,11 @@ fn failing_replica_moves_to_another_node() {
     fleet.place(&[4]);
     assert_eq!(fleet.serve(1, &[], &[2]), Some(Change::Leaving(NodeId(2))));
     fleet.record().placements.remove(&NodeId(2));
-    assert_eq!(fleet.serve(20, &[4], &[]), Some(Change::Placed(nodes([5]))), "not where it has failed");
+    assert_eq!(
+        fleet.serve(20, &[4], &[]),
+        Some(Change::Placed(nodes([5]))),
+        "must avoid the node where the replica failed"
+    );
     assert_eq!(self::fleet(Policy::default()).serve(2_000, &[], &[1, 2, 3]), None);
 }
 
@@ -114,10 +118,10 @@ fn new_program_rolls_out_one_replica_at_a_time() {
     fleet.record().replica_version = Version(9);
     assert_eq!(fleet.serve(1, &[], &[]), Some(Change::Renewed(NodeId(1))));
     fleet.place(&[1]);
-    assert_eq!(fleet.serve(100, &[], &[1]), None, "the next one waits until it serves");
+    assert_eq!(fleet.serve(100, &[], &[1]), None, "the rollout should wait until the replica serves");
     assert_eq!(fleet.serve(1, &[], &[]), Some(Change::Renewed(NodeId(2))));
     fleet.place(&[2]);
-    assert_eq!(fleet.serve(100, &[], &[1]), None, "another one fails meanwhile");
+    assert_eq!(fleet.serve(100, &[], &[1]), None, "the rollout should pause while another replica fails");
     assert_eq!(fleet.serve(1, &[], &[]), Some(Change::Renewed(NodeId(3))));
     fleet.place(&[3]);
     assert_eq!(fleet.serve(100, &[], &[]), None);
@@ -138,7 +142,11 @@ fn new_replica_serves_before_the_old_replica_stops() {
     assert_eq!(fleet.serve(1, &[], &[]), Some(Change::Placed(nodes([2]))));
     fleet.place(&[2]);
     assert_eq!(fleet.serve(290, &[], &[2]), None);
-    assert_eq!(fleet.serve(20, &[], &[2]), Some(Change::Leaving(NodeId(2))), "it fails there");
+    assert_eq!(
+        fleet.serve(20, &[], &[2]),
+        Some(Change::Leaving(NodeId(2))),
+        "the failing new replica should be removed"
+    );
     fleet.record().placements.remove(&NodeId(2));
     assert_eq!(fleet.serve(1, &[], &[]), Some(Change::Placed(nodes([3]))));
     fleet.place(&[3]);
@@ -177,7 +185,7 @@ fn move_starts_the_new_replica_before_stopping_the_old_one() {
         let (deaf, leaves): (&[u64], _) = if comes_up { (&[], NodeId(3)) } else { (&[1], NodeId(1)) };
         assert_eq!(fleet.serve(300, &[], deaf), Some(Change::Leaving(leaves)));
         fleet.record().placements.remove(&leaves);
-        assert_eq!(fleet.serve(1, &[], deaf), Some(Change::AnyNode), "nothing is left to do");
+        assert_eq!(fleet.serve(1, &[], deaf), Some(Change::AnyNode), "the move should be complete");
     }
 }
 
@@ -225,7 +233,11 @@ fn av20_a_surge_keeps_all_replicas_serving() {
         assert_eq!(fleet.serve(100, &[], &[new]), None);
         assert_eq!(fleet.serve(1, &[], &[]), Some(Change::Leaving(NodeId(old))));
         fleet.record().placements.get_mut(&NodeId(old)).unwrap().is_leaving = true;
-        assert_eq!(fleet.serve(1, &[], &[]), Some(Change::Vacated(NodeId(old))), "its capacity is needed first");
+        assert_eq!(
+            fleet.serve(1, &[], &[]),
+            Some(Change::Vacated(NodeId(old))),
+            "the old replica must free its capacity first"
+        );
         fleet.record().placements.remove(&NodeId(old));
         // Only the two others are free.
         fleet.planner.agreed.nodes.get_mut(&NodeId(old)).unwrap().may_run = false;
@@ -233,7 +245,7 @@ fn av20_a_surge_keeps_all_replicas_serving() {
     assert_eq!(
         fleet.serve(1, &[], &[]),
         Some(Change::Renewed(NodeId(1))),
-        "without a free node it is replaced in place"
+        "with no free node, replace the replica in place"
     );
 }
 
@@ -252,7 +264,11 @@ fn replicas_are_spread_across_hosts() {
     assert_eq!(fleet.serve(1, &[], &[]), Some(Change::Placed(nodes([2, 1, 4]))));
     fleet.place(&[2, 1, 4]);
     fleet.record().spec.policy.replicas = 2;
-    assert_eq!(fleet.serve(1, &[], &[]), Some(Change::Leaving(NodeId(2))), "the other one on its host stays");
+    assert_eq!(
+        fleet.serve(1, &[], &[]),
+        Some(Change::Leaving(NodeId(2))),
+        "only one replica on the shared host should leave"
+    );
 }
 
 // With a priority order, replicas fail back to the first nodes, and one extra replica serves during the move.
@@ -321,7 +337,7 @@ fn scaling_up_keeps_the_existing_replica() {
     let mut fleet = Fleet::new(3, 5, record);
     assert_eq!(fleet.after(3, &[], 2, HELD), Some(Change::Placed(nodes([2, 3, 4]))));
     let mut fleet = Fleet::new(3, 5, fleet.record().clone());
-    assert_eq!(fleet.after(12, &[], 9, Duration::ZERO), None, "one may be about to start");
+    assert_eq!(fleet.after(12, &[], 9, Duration::ZERO), None, "a replica may be about to start");
     assert_eq!(fleet.after(2, &[], 9, Duration::ZERO), Some(Change::Placed(nodes([2, 3, 4]))));
 }
 
@@ -382,6 +398,6 @@ fn unreachable_relays_vote_on_spares_only_as_a_last_resort() {
         let version = Version(1);
         let spare = |node| SpareRecord { node, named: version, revision: 1, version, is_leaving: false };
         fleet.record().spares = Spares { nodes: named.into_iter().map(spare).collect(), voters };
-        assert_eq!(fleet.serve(60, &[], &[]), None, "these voters stay");
+        assert_eq!(fleet.serve(60, &[], &[]), None, "the voters should not change");
     }
 }

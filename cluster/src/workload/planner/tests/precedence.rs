@@ -143,7 +143,7 @@ fn waiting_for_the_data_owner_does_not_mark_a_rollout_stalled() {
         assert!(!stalls_within(&mut fleet, 1_800), "{case}");
         fleet.record().ownership = Some(Box::new(Ownership::new(ONE, Version(1))));
         assert!(!stalls_within(&mut fleet, 900), "{case}: the rollout gets its full timeout");
-        assert!(stalls_within(&mut fleet, 900), "{case}: it still has a limit");
+        assert!(stalls_within(&mut fleet, 900), "{case}: the rollout should still time out");
     }
 }
 

@@ -147,7 +147,7 @@ impl Cluster {
         let before = self.records.clone();
         let entry = Entry { version: self.info.version, at: self.wall() };
         let applied = Workload::apply(&mut self.records, entry, action, &self.info);
-        assert!(applied.is_ok() || self.records == before, "a refusal changes nothing");
+        assert!(applied.is_ok() || self.records == before, "a rejected action changed the records");
         assert_eq!(Workload::check(&self.records, &self.info), Ok(()));
         self.fleet.on(Event::StateChanged { agreed: Box::new(Agreed::of(&self.records, &self.info)) });
         applied.map(|_| ())

@@ -72,11 +72,11 @@ fn replica_is_placed_on_the_host_with_the_most_free_capacity() {
     for (what, hosts, limit, expected) in [
         ("the larger host", [(8, 0, 0), (32, 0, 0)], Some(4), 2),
         ("other programs count", [(32, 30, 0), (8, 0, 0)], None, 2),
-        ("so does their load", [(8, 0, 3), (8, 0, 0)], Some(1), 2),
+        ("other programs' load counts", [(8, 0, 3), (8, 0, 0)], Some(1), 2),
         ("memory comes before load", [(8, 5, 0), (8, 3, 4)], Some(4), 2),
-        ("a small difference is none", [(100, 14, 0), (100, 10, 0)], None, 1),
-        ("it fits nowhere", [(8, 0, 0), (16, 0, 0)], Some(900), 2),
-        ("absurd figures", [(0, MAX, MAX), (MAX, 0, 0)], Some(MAX), 2),
+        ("a small difference is ignored", [(100, 14, 0), (100, 10, 0)], None, 1),
+        ("no host has enough memory", [(8, 0, 0), (16, 0, 0)], Some(900), 2),
+        ("extreme values", [(0, MAX, MAX), (MAX, 0, 0)], Some(MAX), 2),
     ] {
         assert_eq!(fleet(&hosts, placed(limit, &[])).plan(), Some(Change::Placed(nodes(&[expected]))), "{what}");
     }
@@ -101,10 +101,10 @@ fn host_with_a_disk_problem_is_chosen_last_but_keeps_its_replica() {
 #[test]
 fn other_replicas_are_counted_once_by_limit_or_usage() {
     for (what, limit, uses, host_uses, taken) in [
-        ("it has not started", Some(6), 0, 1, 7),
-        ("it uses a part of its limit", Some(6), 4, 5, 7),
-        ("most of its use is cached files", Some(6), 6, 1, 6),
-        ("it has no limit", None, 4, 5, 5),
+        ("not started", Some(6), 0, 1, 7),
+        ("using part of its limit", Some(6), 4, 5, 7),
+        ("usage is mostly page cache", Some(6), 6, 1, 6),
+        ("no limit", None, 4, 5, 5),
     ] {
         let mut fleet = fleet(&[(10, host_uses, 0)], placed(Some(2), &[]));
         fleet.planner.agreed.workloads.insert(other(), placed(limit, &[1]));
@@ -128,8 +128,8 @@ fn extra_replica_is_sized_by_its_siblings_usage_and_placed_on_another_host() {
     let mut fleet = fleet(&[(8, 8, 4), (4, 0, 0), (16, 8, 4)], placed(None, &[1]));
     fleet.uses(api(), 1, 6);
     fleet.uses(api(), 3, 8);
-    assert_eq!(new_ledger(&fleet.planner, MonotonicTime::ZERO).need(&api()), amount(6, 0), "node 3 runs none");
-    assert_eq!(fleet.plan(), None, "nothing moves away from a full host");
+    assert_eq!(new_ledger(&fleet.planner, MonotonicTime::ZERO).need(&api()), amount(6, 0), "node 3 runs no replica");
+    assert_eq!(fleet.plan(), None, "a full host must not cause a move");
     fleet.record().spec.policy = Policy { replicas: 2, ..Policy::STRICT };
     assert_eq!(fleet.plan(), Some(Change::Placed(nodes(&[3]))));
     for node in nodes(&[1, 3]) {
@@ -147,7 +147,7 @@ fn first_lease_spare_is_replaced_only_by_a_node_with_capacity() {
     let free = (10, 0, 0);
     let ranked = Some(Change::Candidates(nodes(&[1, 3, 2])));
     let mut fleet = fleet(&[full, full, free], record.clone());
-    assert_eq!(fleet.plan(), None, "it has just changed");
+    assert_eq!(fleet.plan(), None, "the last change is too recent");
     assert_eq!(fleet.plan_later(&[full, full, free]), ranked);
     assert_eq!(fleet.plan_later(&[full, full, (10, 5, 0)]), None);
     assert_eq!(fleet.plan_later(&[full, (10, 3, 3), free]), None);
@@ -163,7 +163,7 @@ fn host_with_capacity_becomes_a_standby_once_all_standbys_are_full() {
     let full = (10, 9, 0);
     let free = (10, 0, 0);
     let mut fleet = fleet(&[full, full, full, free], record);
-    assert_eq!(fleet.plan(), None, "it has just changed");
+    assert_eq!(fleet.plan(), None, "the last change is too recent");
     assert_eq!(fleet.plan_later(&[full, free, full, free]), None);
     assert_eq!(fleet.plan_later(&[full, full, full, free]), Some(Change::Standbys(nodes(&[4, 1, 2, 3]))));
     fleet.record().standbys = nodes(&[4, 1, 2, 3]);

@@ -239,7 +239,7 @@ mod tests {
     fn flow_waits_until_piece_is_acknowledged_or_trunk_is_closed() {
         let outbox = Arc::new(Outbox::default());
         let [first, second] = [0, 4].map(|flow| outbox.push(flow, 0, &Bytes::from("piece")).unwrap());
-        assert_eq!(outbox.arrived(first), Err(Violation), "it has not left yet");
+        assert_eq!(outbox.arrived(first), Err(Violation), "the piece has not been sent yet");
         read(&outbox, 100);
         assert_eq!(outbox.arrived(first - 1), Ok(()));
         waits_for(outbox.arrival(first), || outbox.arrived(first).unwrap());

@@ -128,7 +128,7 @@ mod tests {
             }
             let [one, other] = &flows.0;
             assert_eq!(one.take(0), ["one", "two"]);
-            assert_eq!(one.next_offset(), Some(10), "the stream carries what lies between");
+            assert_eq!(one.next_offset(), Some(10), "the gap should be read from the stream");
             assert!(other.take(0).is_empty());
             assert_eq!(other.take(7), ["other", ""]);
             assert_eq!(sorter.notices.take().0, Notice::Arrived(wire.len() as u64).encode());
@@ -150,7 +150,7 @@ mod tests {
             ("overlapping", [piece(0, 0, b"abc"), piece(0, 2, b"c")].concat()),
             ("backwards", [piece(0, 5, b"abc"), piece(0, 0, b"a")].concat()),
             ("beyond the last offset", piece(0, u64::MAX, b"a")),
-            ("too long, which its head shows", too_long.encode().to_vec()),
+            ("the header declares an oversized piece", too_long.encode().to_vec()),
         ] {
             assert_eq!(new_sorter().0.sort(&wire), Err(Violation), "{case}");
         }
@@ -167,7 +167,7 @@ mod tests {
             assert!((0..count).all(|number| send(0, number).is_ok()));
             assert_eq!(send(1, 0), Ok(()), "each flow has its own window");
             flows.0[0].note_taken(weight);
-            assert_eq!(send(0, count), Ok(()), "the application has made room for one");
+            assert_eq!(send(0, count), Ok(()), "the application has freed space for one piece");
             assert_eq!(send(0, count + 1), Err(Violation));
         }
     }

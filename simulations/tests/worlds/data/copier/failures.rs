@@ -23,7 +23,7 @@ fn strike_each_call(first_call: usize, mishap_at: impl Fn(u64) -> CopyFault) {
         }
         call += cases(17, 1) as u64;
     }
-    assert!(call > 100, "it has ended after {call} calls");
+    assert!(call > 100, "finished after only {call} calls");
 }
 
 #[test]

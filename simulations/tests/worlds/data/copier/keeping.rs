@@ -29,7 +29,7 @@ impl Pair {
         let before = self.data.image(host(self.standby.index));
         let (sent, _) = self.transfer(Ending::Freeze, CopyFault::None).await;
         assert_eq!(self.data.image(host(self.standby.index)).difference(&before), "");
-        sent.expect("the owner lives").expect_err("the copy is refused")
+        sent.expect("the owner is running").expect_err("the copy should be rejected")
     }
 }
 

@@ -118,7 +118,7 @@ fn strike_each_call(call_fault: CallFault, first_call: usize) {
     while run(move || restore_with(call_fault, call)) {
         call += cases(23, 1) as u64;
     }
-    assert!(call > 100, "it has ended after {call} calls");
+    assert!(call > 100, "finished after only {call} calls");
 }
 
 #[test]

@@ -383,7 +383,7 @@ pub(in crate::console::html) mod tests {
             let fleet = arrange(&overview, &workloads, &[]);
             let hosts = &fleet.sites[0].hosts;
             assert_eq!(hosts.iter().filter(|host| host.is_full).count(), expected, "{silent} of {count}");
-            assert!(hosts[count - 1].is_full, "the host that takes over is never left out");
+            assert!(hosts[count - 1].is_full, "the takeover host must always be shown");
         }
     }
 }

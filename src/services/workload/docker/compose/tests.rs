@@ -61,7 +61,7 @@ fn project_includes_its_secrets_and_configs() {
     let expected = ["web /run/secrets/key 640 sesame", "web /etc/tok 444 abc", "web /motd 444 hello $USER"];
     assert_eq!(files.collect::<Vec<_>>(), expected);
     let moved = [("/name", json!("other")), ("/networks/default/name", json!("other_default"))];
-    assert_eq!(read(&moved).0.definition, found.definition, "neither the directory nor its name matters");
+    assert_eq!(read(&moved).0.definition, found.definition, "the directory and project name must not matter");
     let (updated, _) = read(&[("/services/web/image", Value::Null)]);
     assert_eq!((updated.images["web"].reference.as_str(), updated.definition), ("shop-web", found.definition));
 }

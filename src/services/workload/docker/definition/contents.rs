@@ -160,7 +160,7 @@ pub(crate) fn object_at<'a>(object: &'a mut Object, key: &str) -> &'a mut Object
     if !value.is_object() {
         *value = Object::new().into();
     }
-    value.as_object_mut().expect("it has just become an object")
+    value.as_object_mut().expect("just set to an object")
 }
 
 /// Returns the array at `key`. A missing or differently typed value is replaced with an empty array.
@@ -169,7 +169,7 @@ pub(crate) fn list_at<'a>(object: &'a mut Object, key: &str) -> &'a mut Vec<Valu
     if !value.is_array() {
         *value = Value::Array(Vec::new());
     }
-    value.as_array_mut().expect("it has just become a list")
+    value.as_array_mut().expect("just set to an array")
 }
 
 /// Parses an `Env` list. If a name occurs twice, the last value wins, as it does in the container.

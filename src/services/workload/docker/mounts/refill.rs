@@ -219,7 +219,7 @@ mod tests {
         fs::write(local.join("old"), "old").unwrap();
         lasting.upload(0, &pack()).unwrap();
         lasting.place(&copy, true).unwrap();
-        assert_eq!(inspect(&lasting, &local), None, "it is outside the workload's directory");
+        assert_eq!(inspect(&lasting, &local), None, "the path is outside the workload's directory");
         let has_attributes = setxattr(&local, PLACED, b"", XattrFlags::empty()).is_ok();
         assert_eq!(inspect(&lasting, &copy).unwrap().is_untouched(), has_attributes);
 

@@ -55,7 +55,11 @@ fn a_failed_one_off_is_retried_only_by_its_policy_or_in_a_proven_revision() {
         bench.check("db", true).wait(60).steps();
         for _ in 0..3 {
             assert_eq!(bench.wait(20).exit("migrate", 1).steps() + &bench.wait(5).steps(), expected);
-            assert_eq!(bench.failure(), "its service migrate stopped with exit status 1", "each report counts");
+            assert_eq!(
+                bench.failure(),
+                "its service migrate stopped with exit status 1",
+                "every reported exit should count"
+            );
         }
     }
 }

@@ -135,7 +135,7 @@ fn finished_service_reruns_on_another_host_only_if_its_data_is_new() {
         let finished = Finished::from([("seed".to_owned(), vec!["1".to_owned()])]);
         let mut bench = Bench::new(blog("seed", None));
         bench.services.restore_notes(ProjectNotes::default(), Epoch(1), &[]);
-        assert_eq!(bench.steps(), "", "the record in the data was not read");
+        assert_eq!(bench.steps(), "", "the record stored with the data was not read");
         bench.services.restore_data(&mounts, &BTreeMap::from([(with_record, finished)]), &[]);
         let seeding = if runs_again { ", start seed" } else { "" };
         assert_eq!(bench.steps(), format!("create db+seed+web, start db+web{seeding}"), "{mounts:?}");
@@ -196,7 +196,11 @@ fn exited_original_is_restarted_in_place_unless_it_has_a_lease() {
         bench.services.lasting_gate = "gate".to_owned();
         bench.services.timing.has_lease = has_lease;
         bench.steps();
-        assert_eq!(bench.interrupt("worker", ExitCause::Manual).steps(), "", "it waits for `docker start`");
+        assert_eq!(
+            bench.interrupt("worker", ExitCause::Manual).steps(),
+            "",
+            "the service should wait for `docker start`"
+        );
         bench.start_by_hand("worker").steps();
         assert_eq!(bench.wait(60).exit("worker", 1).steps(), expected);
     }

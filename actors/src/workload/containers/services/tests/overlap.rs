@@ -119,13 +119,13 @@ fn old_container_serves_then_stands_by_and_is_removed_before_the_update_is_prove
 fn service_overlaps_only_if_requested_and_its_old_container_is_healthy() {
     type Change = fn(&mut Bench, &mut Service);
     let cases: [(&str, Change, bool); 6] = [
-        ("it has the key", |_, _| {}, true),
-        ("it has no key", |_, web| web.starts_first = false, false),
+        ("the key is set", |_, _| {}, true),
+        ("the key is not set", |_, web| web.starts_first = false, false),
         ("the format level is too low", |bench, _| bench.services.rules.is_allowed = false, false),
-        ("it does not serve", |bench, _| bench.services.rules.may_keep_main = false, false),
+        ("the service is not serving", |bench, _| bench.services.rules.may_keep_main = false, false),
         ("it is unhealthy", |bench, _| _ = bench.check("web", false).steps(), false),
         (
-            "the mode asks for it",
+            "the mode requires an overlap",
             |bench, web| {
                 bench.services.rules.available.insert(String::new());
                 web.starts_first = false;

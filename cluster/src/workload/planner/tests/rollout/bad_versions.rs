@@ -181,7 +181,7 @@ fn replicas_that_cannot_start_move_while_none_serves() {
         let before: Vec<u64> = cluster.running.keys().copied().collect();
         cluster.broken.extend(before.iter().map(|node| ("one", *node)));
         cluster.pass(9);
-        assert!(cluster.running.keys().eq(&before), "a short failure moves nothing");
+        assert!(cluster.running.keys().eq(&before), "a brief failure must not move replicas");
         cluster.pass(11);
         assert_eq!(cluster.running.len(), before.len(), "{policy:?}");
         assert!(before.iter().all(|node| !cluster.running.contains_key(node)), "{policy:?}");

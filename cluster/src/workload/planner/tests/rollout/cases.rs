@@ -123,7 +123,7 @@ fn update_supersedes_the_rollout_and_reuses_its_first_replica() {
         cluster.pass(30);
         let entry = cluster.rollout().entry;
         cluster.edit(|spec| spec.stop_timeout_seconds = Some(9));
-        assert_eq!(cluster.rollout().entry, entry, "a setting alone replaces nothing");
+        assert_eq!(cluster.rollout().entry, entry, "a settings change must not start a rollout");
         cluster.set("three");
         cluster.pass(10);
         let ones = cluster.programs().iter().filter(|name| **name == "one").count();
@@ -290,5 +290,5 @@ fn history_is_bounded_and_keeps_rollback_targets() {
     let revisions = cluster.records.workloads.values().flat_map(|record| &record.history.revisions);
     let bytes: usize = revisions.map(|revision| revision.template.program.bytes()).sum();
     assert!((HISTORY_BYTES_OF_ALL_MAX * 9 / 10..=HISTORY_BYTES_OF_ALL_MAX).contains(&bytes), "{bytes}");
-    assert_eq!(cluster.record().history.revisions.len(), HISTORY_MAX, "large histories give way first");
+    assert_eq!(cluster.record().history.revisions.len(), HISTORY_MAX, "large histories should be trimmed first");
 }

@@ -303,13 +303,13 @@ fn strict_replica_moves_only_to_a_node_that_has_the_images() {
         cluster.engines.unready.insert(("one", 2), Prepared::Working);
         leave(&mut cluster);
         for _ in 0..200 {
-            assert!(cluster.record().lease.admits(NodeId(1)), "way {way}: {:?}", cluster.record().lease);
+            assert!(cluster.record().lease.admits(NodeId(1)), "case {way}: {:?}", cluster.record().lease);
             cluster.pass(1);
         }
         cluster.engines.unready.clear();
         cluster.pass(1);
         let lease = &cluster.record().lease;
-        assert!(!lease.admits(NodeId(1)) && lease.admits(NodeId(2)), "way {way}: {lease:?}");
+        assert!(!lease.admits(NodeId(1)) && lease.admits(NodeId(2)), "case {way}: {lease:?}");
     }
 }
 

@@ -91,7 +91,11 @@ fn the_original_stays_until_another_node_serves() {
     assert_eq!((cluster.places(), cluster.programs(), cluster.fewest), (vec![2], vec!["two"], 1));
     cluster.edit(|spec| spec.on = vec![NodeId(2), NodeId(3)]);
     cluster.pass(5);
-    assert_eq!(cluster.view(1).originals[&api()].order, OriginalOrder::Keep, "its node keeps it stopped");
+    assert_eq!(
+        cluster.view(1).originals[&api()].order,
+        OriginalOrder::Keep,
+        "the node should keep the original stopped"
+    );
 }
 
 #[test]
@@ -109,7 +113,7 @@ fn nothing_else_runs_while_the_original_is_given_back() {
         }
         cluster.engines.originals.insert(1, OriginalState::GivenBack);
         cluster.pass(1);
-        assert_eq!(cluster.records, WorkloadRecords::default(), "its definition goes with it");
+        assert_eq!(cluster.records, WorkloadRecords::default(), "the definition should be removed too");
     }
 }
 

@@ -135,7 +135,11 @@ fn only_workloads_from_before_level_4_default_to_loopback_client_addresses() {
         cluster.edit(|spec| spec.program.loopback = chosen);
         let record = cluster.record();
         assert_eq!(record.avoids_loopback(&record.spec.program), expected, "{added_at} {chosen:?}");
-        assert_eq!(record.history.newest, 1 + u32::from(chosen.is_some()), "a choice is tried as a revision");
+        assert_eq!(
+            record.history.newest,
+            1 + u32::from(chosen.is_some()),
+            "an explicit setting should create a revision"
+        );
     }
 }
 
