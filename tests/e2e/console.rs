@@ -152,7 +152,7 @@ fn scripts(fleet: &DemoFleet, console: &str) {
         elsewhere +=
             usize::from(about == format!("link files does not use relay {relay}; showing its actual circuits"));
     }
-    assert!(here > 0 && elsewhere > 0, "{here} relays carry it and {elsewhere} do not: {why}");
+    assert!(here > 0 && elsewhere > 0, "{here} relays carry the link and {elsewhere} do not: {why}");
     assert_eq!(fleet.run("db", &["explain", "files", "nobody"])["error"]["code"], "RELAY_UNKNOWN");
     assert_eq!(fleet.run("db", &["explain", "nobody"])["error"]["code"], "NAME_UNKNOWN");
     // The relays always have flows and traffic, because the demo's flows never pause.
@@ -184,7 +184,7 @@ fn alerts_of_others(fleet: &DemoFleet, console: &str) {
         all.into_iter().find(|problem| problem["code"] == "LINK_LISTEN_FAILED")
     };
     let mut page = Value::Null;
-    eventually("the alert of web is heard", || {
+    eventually("the alert from web is shown", || {
         page = json(console, "/");
         alert(&page).is_some()
     });
@@ -193,7 +193,7 @@ fn alerts_of_others(fleet: &DemoFleet, console: &str) {
     assert_eq!(page["data"]["severity"], "degraded", "{}", page["data"]["sentence"]);
     let removed = fleet.run("control-2", &["link", "remove", "blocked"]);
     assert!(removed["error"].is_null(), "{removed}");
-    eventually("the alert is over", || alert(&json(console, "/")).is_none());
+    eventually("the alert is resolved", || alert(&json(console, "/")).is_none());
 }
 
 /// Requests that are addressed to another host, or that would change something, are rejected.
@@ -230,7 +230,7 @@ fn check_pages(browser: &mut Browser, console: &str, pages: &[(&str, &str)]) {
                 assert_eq!(failed > 0.0, *name == "nothing", "{path}");
                 let paper = browser.text("return getComputedStyle(document.body).backgroundColor");
                 let light = paper.trim_start_matches("rgb(").split(',').next().unwrap().parse::<u32>().unwrap() > 128;
-                assert_eq!(light, !dark, "{path} has paper {paper}");
+                assert_eq!(light, !dark, "{path} has the wrong background color: {paper}");
                 save_screenshot(browser, name, mode);
             }
         }
@@ -247,27 +247,29 @@ fn keys(browser: &mut Browser, console: &str) {
     browser.run("window.here = 1");
     browser.keys("j");
     let marked = browser.text("return document.querySelector('tr.at').dataset.row");
-    assert_eq!(marked, "workload shop-api", "keys move on the first page too");
+    assert_eq!(marked, "workload shop-api", "keyboard navigation should also work on the first page");
     browser.keys("\n");
-    eventually("Enter leads on from there", || browser.text("return location.pathname") == "/workloads/shop-api");
+    eventually("Enter opens the selected row", || browser.text("return location.pathname") == "/workloads/shop-api");
     browser.keys("gt");
-    eventually("g t leads to the tree", || browser.text("return location.pathname") == "/tree");
+    eventually("g t opens the tree", || browser.text("return location.pathname") == "/tree");
     browser.keys("n");
-    eventually("n leads to the next node", || browser.text("return location.search").contains("node="));
+    eventually("n opens the next node", || browser.text("return location.search").contains("node="));
     browser.keys("/");
     browser.keys("relay");
-    eventually("a search is in the address", || browser.text("return location.search").contains("q=relay"));
-    eventually("a search finds", || browser.number("return document.querySelectorAll('tr.found').length") > 0.0);
+    eventually("the search is in the URL", || browser.text("return location.search").contains("q=relay"));
+    eventually("the search shows matches", || {
+        browser.number("return document.querySelectorAll('tr.found').length") > 0.0
+    });
     assert!(
         browser.text("return document.activeElement.name") == "q",
-        "the search keeps its focus while the page changes"
+        "the search box should keep focus during updates"
     );
     browser.run("document.activeElement.blur()");
     browser.keys("jj");
     assert!(browser.number("return document.querySelectorAll('tr.at').length") > 0.0);
     browser.keys("\n");
     eventually("Enter opens the row", || browser.text("return location.pathname").starts_with("/actor/"));
-    assert!(browser.number("return window.here || 0") > 0.0, "the page was never reloaded");
+    assert!(browser.number("return window.here || 0") > 0.0, "the page should not have reloaded");
 }
 
 /// Pages work without JavaScript, using links and forms.
@@ -284,7 +286,7 @@ fn without_scripts(browser: &mut Browser, console: &str) {
         let write_screenshot = browser.screenshot_png();
         assert!(
             write_screenshot.len() > 20_000,
-            "{path} shows something without scripts: {} bytes",
+            "{path} should render without JavaScript: {} bytes",
             write_screenshot.len()
         );
     }
@@ -304,7 +306,7 @@ fn silence(browser: &mut Browser, fleet: &DemoFleet, console: &str, trace: &str)
     for process in stopped {
         kill_process(process, Signal::STOP).unwrap();
     }
-    eventually("the picture has it silent, in its zone", || {
+    eventually("the map shows the host as unreachable in its zone", || {
         browser.number("return document.querySelectorAll('#site-south #host-par.silent').length") > 0.0
     });
     eventually("the unreachable node is grey", || {
@@ -341,7 +343,7 @@ fn silence(browser: &mut Browser, fleet: &DemoFleet, console: &str, trace: &str)
     for process in stopped {
         kill_process(process, Signal::CONT).unwrap();
     }
-    eventually("it is back", || {
+    eventually("the host is reachable again", || {
         !browser
             .text("return [...document.querySelectorAll('tr.silent')].map(it => it.innerText).join()")
             .contains("par")
@@ -351,14 +353,14 @@ fn silence(browser: &mut Browser, fleet: &DemoFleet, console: &str, trace: &str)
     let killed = fleet.pid_of("ams");
     kill_process(fleet.pid(), Signal::STOP).unwrap();
     kill_process(killed, Signal::KILL).unwrap();
-    eventually("the killed node is seen", || {
+    eventually("the killed node is reported", || {
         browser.number("return document.querySelectorAll('tr.silent[data-row=\"node ams\"]').length") > 0.0
     });
     kill_process(fleet.pid(), Signal::CONT).unwrap();
-    eventually("it is back after its restart", || {
+    eventually("the node is back after its restart", || {
         let overview = json(console, "/");
         let cards = overview["data"]["cards"].as_array().unwrap().clone();
         cards.iter().all(|card| card["heard"]["silence"].is_null())
     });
-    assert!(browser.number("return window.here || 0") > 0.0, "the open page followed without being reloaded");
+    assert!(browser.number("return window.here || 0") > 0.0, "the page should update without reloading");
 }

@@ -35,7 +35,7 @@ while :; do date +%s%3N >DIR/beat; sleep 0.05; done
 fn advised(hint: &str, beginning: &str) -> String {
     let commands = advised::commands(hint);
     let found = commands.iter().find(|command| command.starts_with(beginning));
-    found.unwrap_or_else(|| panic!("{hint:?} does not advise {beginning:?}")).clone()
+    found.unwrap_or_else(|| panic!("{hint:?} does not suggest {beginning:?}")).clone()
 }
 
 /// Asserts that a command was rejected with this error code.
@@ -101,7 +101,7 @@ fn workload_runs_on_one_node_through_failover_move_and_stop() {
     });
     let logs = hosts.cli(2, "workload logs api").done().to_string();
     assert!(logs.contains("began as") && logs.contains("hello"), "{logs}");
-    assert_eq!(hosts.cli(0, "workload logs api").done()["logs"][0]["node"], "par-1", "they come from where it runs");
+    assert_eq!(hosts.cli(0, "workload logs api").done()["logs"][0]["node"], "par-1", "logs from the wrong node");
     hosts.cli(0, "workload logs api --on ams-1").failed(3, "LOGS_ABSENT");
 
     // Every rejection includes a hint for how to proceed.
@@ -113,7 +113,11 @@ fn workload_runs_on_one_node_through_failover_move_and_stop() {
     hosts.cli(0, &advised(&hint, "node resume")).done();
     let hint = refused(hosts.cli(0, "workload move api ams-1"), "AVAILABILITY_NODE_NOT_LISTED");
     let listed = hosts.cli(0, &advised(&hint, "workload set")).done();
-    assert_eq!(listed["spec"]["on"], serde_json::json!(["fra-1", "par-1", "ams-1"]), "a further node comes last");
+    assert_eq!(
+        listed["spec"]["on"],
+        serde_json::json!(["fra-1", "par-1", "ams-1"]),
+        "an added node should be listed last"
+    );
     hosts.until(0, "workload show api", |workload| {
         let mut candidates = workload["status"]["candidates"].as_array().into_iter().flatten();
         candidates.any(|candidate| candidate["node"] == "ams-1" && candidate["obstacle"].is_null())
@@ -138,7 +142,7 @@ fn workload_runs_on_one_node_through_failover_move_and_stop() {
     assert_eq!(revision(&after), revision(&before), "no rollout started: {after}");
 
     let changed = hosts.cli(0, "workload set api --env GREETING=again").done();
-    assert_eq!(node_of(&changed), "ams-1", "another program starts where the old one was");
+    assert_eq!(node_of(&changed), "ams-1", "the new revision should start on the same node");
     let hint = refused(hosts.cli(0, "workload remove api --yes"), "AVAILABILITY_NOT_STOPPED");
     hosts.cli(0, &advised(&hint, "workload stop")).done();
     // A node that is not a control node also reports the leader's reason.
@@ -150,12 +154,12 @@ fn workload_runs_on_one_node_through_failover_move_and_stop() {
     let beat = || fs::read_to_string(hosts.path("beat")).unwrap();
     let last = beat();
     std::thread::sleep(Duration::from_secs(1));
-    assert_eq!(beat(), last, "a stopped workload does nothing");
+    assert_eq!(beat(), last, "a stopped workload should not write");
     let hint = refused(hosts.cli(0, "workload restart api"), "AVAILABILITY_STOPPED");
     assert_eq!(
         node_of(&hosts.cli(0, &advised(&hint, "workload start")).done()),
         "ams-1",
-        "it starts where it ran last"
+        "the workload should start on its previous node"
     );
     hosts.cli(0, "workload restart api").done();
     assert!(hosts.cli(0, "workload retry api").done()["changed"].as_u64() > changed["changed"].as_u64());
@@ -265,12 +269,12 @@ fn several_replicas_share_the_work() {
     fs::write(&file, described(2)).unwrap();
     assert_eq!(serving(&hosts.cli(0, &apply).done()), ["fra-1", "par-1"]);
     let before = hosts.cli(0, "workload show api").done();
-    assert_eq!(hosts.cli(0, &apply).done()["changed"], before["changed"], "nothing changes the second time");
+    assert_eq!(hosts.cli(0, &apply).done()["changed"], before["changed"], "a repeat should change nothing");
     hosts.until(0, "status", |status| status["links"][0]["listener"] == "open");
 
     let asks = || networks.on(0, || ask(9_000));
-    eventually("both replicas answer", || {
-        (0..10).map(|_| asks().expect("it is served")).collect::<BTreeSet<u64>>() == [2, 3].into()
+    eventually("both replicas respond", || {
+        (0..10).map(|_| asks().expect("the request should succeed")).collect::<BTreeSet<u64>>() == [2, 3].into()
     });
     let logs = hosts.cli(0, "workload logs api").done();
     assert_eq!(logs["logs"].as_array().map(Vec::len), Some(2), "{logs}");
@@ -296,7 +300,7 @@ fn several_replicas_share_the_work() {
     networks.plug(1, true);
     is_over.store(true, Ordering::Relaxed);
     let (longest, lost) = client.join().unwrap();
-    println!("the longest answer took {longest:?}");
+    println!("the slowest response took {longest:?}");
     // One request may be in flight on the host that is disconnected.
     assert!(lost <= 1 && longest < Duration::from_secs(12), "{lost} lost, {longest:?}");
 
@@ -313,7 +317,7 @@ fn several_replicas_share_the_work() {
     let ended = |host| {
         let until = Instant::now() + PATIENCE;
         while networks.on(host, || ask(8_080)).is_some() {
-            assert!(Instant::now() < until, "the replica on host {host} continues");
+            assert!(Instant::now() < until, "the replica on host {host} should keep running");
             std::thread::sleep(Duration::from_millis(200));
         }
     };
@@ -340,23 +344,23 @@ fn requests_reach_the_replica_wherever_it_runs() {
     let status = hosts.until(0, "status", |status| status["links"][0]["listener"] == "open");
     assert_eq!(status["links"][0]["name"], "api", "{status}");
 
-    let mut last = ask(ingress).expect("it is served");
+    let mut last = ask(ingress).expect("the request should succeed");
     let mut longest = Duration::ZERO;
     if std::net::TcpListener::bind("[::1]:0").is_ok() {
-        std::net::TcpStream::connect(("::1", ingress)).expect("localhost stands for both loopback addresses");
+        std::net::TcpStream::connect(("::1", ingress)).expect("localhost should cover both loopback addresses");
     }
     hosts.signal(1, Signal::KILL);
     let until = Instant::now() + Duration::from_secs(12);
     let first = last;
     while Instant::now() < until {
         let began = Instant::now();
-        let epoch = ask(ingress).expect("a request that waits for the replica is answered");
+        let epoch = ask(ingress).expect("a request that waits for the replica should succeed");
         assert!(epoch >= last, "{epoch} after {last}");
         last = epoch;
         longest = longest.max(began.elapsed());
         std::thread::sleep(Duration::from_millis(50));
     }
-    println!("the longest answer took {longest:?}");
+    println!("the slowest response took {longest:?}");
     assert!(last > first && longest < Duration::from_secs(12), "{longest:?}");
 }
 

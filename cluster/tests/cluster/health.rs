@@ -74,7 +74,7 @@ impl Fleet {
         let command = Command { at, proposer: NodeId(1), expected: None, action: action.into() };
         let outcome = self.state.apply(self.index, command);
         if outcome.refusal().is_some() {
-            assert_eq!(self.state, before, "a refusal changes nothing");
+            assert_eq!(self.state, before, "a rejected action changed the records");
         }
         assert_eq!(check_state(&self.state), Ok(()));
         outcome
@@ -87,7 +87,7 @@ impl Fleet {
 
     fn code(&mut self, action: impl Into<Action>) -> Code {
         let outcome = self.apply(action);
-        outcome.refusal().unwrap_or_else(|| panic!("it was not refused: {outcome:?}")).code
+        outcome.refusal().unwrap_or_else(|| panic!("expected a rejection, got {outcome:?}")).code
     }
 
     fn health(&mut self, action: HealthAction) -> Outcome {
@@ -182,7 +182,7 @@ fn route_serves_the_healthiest_available_servers() {
     let good = |name: &str| (name.to_owned(), false, None);
     let new = |name: &str| (name.to_owned(), true, None);
     fleet.judge("fra", None, false);
-    assert_eq!(served(&fleet), [good("fra"), new("ams"), new("nyc")], "nobody has reached the others yet");
+    assert_eq!(served(&fleet), [good("fra"), new("ams"), new("nyc")], "the other servers have not been reached yet");
     fleet.judge("nyc", None, false);
     fleet.judge("ams", None, true);
     assert_eq!(served(&fleet), [good("fra"), good("nyc"), ("ams".to_owned(), true, None)]);
@@ -219,7 +219,7 @@ fn verdicts_are_logged_as_events_and_do_not_evict_operator_audit_entries() {
     assert_eq!(fleet.state.health.events.len(), EVENTS_MAX);
     let version = fleet.state.version;
     fleet.judge("fra", None, false);
-    assert_eq!(fleet.state.version, version, "the same again is no news");
+    assert_eq!(fleet.state.version, version, "a repeated verdict should change nothing");
     let by_vote = fleet.state.audit.iter().filter(|line| line.by == THE_CLUSTER).count();
     assert_eq!(by_vote, AUDIT_LINES_FOUND_MAX);
     assert!(fleet.state.audit.iter().any(|line| line.what.starts_with("server fra added")));

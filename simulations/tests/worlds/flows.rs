@@ -26,7 +26,7 @@ fn slow_path_delivers_all_data_and_idle_reader_blocks_sender() {
         let mut fleet = Fleet::new(1, slow, 1).await;
         let mut flow = fleet.open().await;
         let began = Instant::now();
-        let (sent, got) = within("all arrives", seconds(100), async {
+        let (sent, got) = within("all data arrives", seconds(100), async {
             tokio::join!(send(&mut *flow.near.write, 7, 0, BULK), receive(&mut *flow.far.read, 7, 0, BULK))
         })
         .await;
@@ -64,7 +64,7 @@ fn full_windows_in_both_directions_survive_relay_failure() {
             assert!(more_up < HELD_MAX && more_down < HELD_MAX, "{more_up} and {more_down} bytes are held");
             let relay = fleet.current_relay();
             fleet.crash(relay);
-            let moved = within("data moves again", seconds(10), async {
+            let moved = within("the transfer should resume", seconds(10), async {
                 tokio::join!(
                     receive(&mut *flow.far.read, 5, up, more_up),
                     receive(&mut *flow.near.read, 6, down, more_down)
@@ -99,7 +99,7 @@ fn a_half_close_ends_one_direction_only() {
             fleet.settled().await;
         }
         for index in [fleet.web, fleet.db] {
-            assert_eq!(fleet.status(index).flows.open, 0, "nothing is left over");
+            assert_eq!(fleet.status(index).flows.open, 0, "no flow should remain open");
         }
     });
 }
@@ -112,7 +112,7 @@ fn connection_refused_by_target_resets_the_client() {
         fleet.target_stops();
         let mut near = fleet.connect(NEAR_PORT).await;
         send(&mut *near.write, 1, 0, 100).await.unwrap();
-        assert_eq!(within("the refusal", seconds(2), ended(&mut *near.read)).await, End::Reset);
+        assert_eq!(within("the rejection", seconds(2), ended(&mut *near.read)).await, End::Reset);
         assert!(fleet.status(fleet.db).flows.refused > 0);
         let again = crate::support::listen(&fleet.world, fleet.db, FAR_PORT);
         let mut near = fleet.connect(NEAR_PORT).await;
@@ -158,7 +158,7 @@ fn without_a_relay_flows_wait_a_minute_and_are_then_reset() {
         send(&mut *flow.near.write, 1, 0, 1_000).await.unwrap();
         tokio::time::sleep(seconds(5)).await;
         let mut late = fleet.connect(NEAR_PORT).await;
-        let (near, far, late) = within("all are reset", seconds(70), async {
+        let (near, far, late) = within("all flows are reset", seconds(70), async {
             tokio::join!(
                 async { (ended(&mut *flow.near.read).await, began.elapsed()) },
                 async { (ended(&mut *flow.far.read).await, began.elapsed()) },
@@ -188,7 +188,7 @@ fn flows_resume_when_relay_returns_in_time() {
         send(&mut *flow.near.write, 1, 0, 300_000).await.unwrap();
         tokio::time::sleep(seconds(35)).await;
         fleet.start(fra).await;
-        let got = within("what was written comes", seconds(20), receive(&mut *flow.far.read, 1, 0, 300_000)).await;
+        let got = within("the written data arrives", seconds(20), receive(&mut *flow.far.read, 1, 0, 300_000)).await;
         assert_eq!(got, Ok(()));
         within("the flow continues", seconds(2), flow.echo()).await;
     });
@@ -216,7 +216,7 @@ fn short_flows_leak_no_flows_or_tasks() {
                 shut(&mut *flow.far.write).await;
                 assert_eq!(ended(&mut *flow.near.read).await, End::File);
             }
-            assert_eq!(fleet.status(fleet.web).flows.open, 20, "who is silent is not gone");
+            assert_eq!(fleet.status(fleet.web).flows.open, 20, "an idle flow must stay open");
             tokio::time::sleep(seconds(60)).await;
             for flow in &mut vanished {
                 flow.near.write.reset();

@@ -132,7 +132,7 @@ fn level_rises_automatically_after_all_nodes_upgrade_and_delay_passes() {
             );
         }
         sleep(WAIT / 2).await;
-        assert!(fleet.is_at(OLD), "the way back is still open");
+        assert!(fleet.is_at(OLD), "a downgrade should still be possible");
         until("the level rises", WAIT, || fleet.node(0).control().level() == NEW).await;
         fleet.reaches_web("later", 6_000).await;
         for index in [0, WEB] {
@@ -207,18 +207,18 @@ fn node_downgraded_just_before_level_raise_is_reported_until_upgraded() {
             let mut fleet = MixedFleet::new(&[index]).await;
             fleet.restart(index, NEW).await;
             fleet.world.stop(index).await;
-            let refusal = fleet.raise(0).await.expect_err("it does not announce its release again");
+            let refusal = fleet.raise(0).await.expect_err("the node has not announced its release again");
             assert!(refusal.message.ends_with("(has not reported its release recently)"), "{refusal}");
             // This is the entry of a leader that received the report just in time.
             let action = Action::LevelRaise { level: NEW, last_node: fleet.world.hosts[WEB].id.unwrap() };
             fleet.world.propose(action).await.unwrap();
             fleet.restart(index, OLD).await;
             fleet.world.link("sql", &[WEB], 5_000, 0, 5_000).await.unwrap();
-            let problem = fleet.problem(0, "NODE_LEVEL_BEHIND").expect("it is named");
+            let problem = fleet.problem(0, "NODE_LEVEL_BEHIND").expect("the problem should be reported");
             assert_eq!(problem.subject, format!("node {}", fleet.world.hosts[index].name));
             assert!(problem.hint.contains("release 0.2.0 or later"), "{problem:?}");
-            assert_eq!(fleet.node(index).stored_level(), Ok(OLD), "it got nothing that it cannot read");
-            assert_eq!(fleet.problem(index, "SNAPSHOT_REFUSED"), None, "not immediately");
+            assert_eq!(fleet.node(index).stored_level(), Ok(OLD), "the node must not store an unreadable level");
+            assert_eq!(fleet.problem(index, "SNAPSHOT_REFUSED"), None, "the problem should not be reported yet");
             sleep(seconds(11)).await;
             assert!(fleet.problem(index, "SNAPSHOT_REFUSED").unwrap().message.contains("format level 2"));
             fleet.restart(index, NEW).await;
@@ -284,7 +284,11 @@ fn reports_connected_node_that_applies_no_snapshots() {
             sleep(seconds(6)).await;
         }
         let shown = fleet.status(1).nodes.pop().unwrap().release.unwrap();
-        assert_eq!(shown, "·[2J".repeat(RELEASE_CHARS_MAX / 4), "what a peer announces is cleaned and cut");
+        assert_eq!(
+            shown,
+            "·[2J".repeat(RELEASE_CHARS_MAX / 4),
+            "a peer's announcement should be sanitized and truncated"
+        );
     });
 }
 

@@ -63,7 +63,7 @@ impl Watched {
             node.components().alert.observe(found.problems.iter().map(|problem| (problem.clone(), None)));
             last = Some(found);
         }
-        last.expect("a node leads")
+        last.expect("there is a leader")
     }
 
     /// The problems in the alerts after the first `skipped` messages.

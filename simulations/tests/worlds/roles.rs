@@ -52,7 +52,7 @@ async fn demote(world: &World, index: usize) {
         }
         sleep(ms(200)).await;
     }
-    panic!("no leader has taken the vote");
+    panic!("no leader removed the voter");
 }
 
 /// Waits until the node is serving in its role, and the cluster state reflects that.
@@ -61,7 +61,7 @@ async fn settle(world: &World, index: usize, role: Role) {
     let id = world.hosts[index].id.unwrap();
     assert_eq!(node.role(), role);
     if role == Role::Control {
-        until("it reaches a control node", seconds(20), || !node.control().connections().is_empty()).await;
+        until("the node reaches a control node", seconds(20), || !node.control().connections().is_empty()).await;
         world.promote(index).await.unwrap();
     }
     until("the leader agrees", seconds(40), || {
@@ -151,7 +151,7 @@ fn new_flows_open_while_grant_signer_is_demoted() {
             sleep(ms(50)).await;
         }
         let held = fleet.node(fleet.web).context().snapshot().unwrap();
-        assert!(held.content.issuers.keys().eq(&held.signer), "only its successor has signed since");
+        assert!(held.content.issuers.keys().eq(&held.signer), "only the successor should be an issuer");
     });
 }
 
@@ -172,7 +172,7 @@ async fn fleet_with_a_departed_signer() -> Fleet {
         let staying = fleet.node(others[1]).service().unwrap();
         staying.propose(new_role(&fleet.world, leaving, Role::Relay), None).await.unwrap();
         let signers = || fleet.node(fleet.db).context().snapshot().unwrap().content.issuers.len();
-        until("the target hears of it", seconds(3), || signers() == left).await;
+        until("the target is notified", seconds(3), || signers() == left).await;
     }
     fleet
 }
@@ -184,7 +184,7 @@ fn grants_of_demoted_control_node_expire_after_grace_period() {
         fleet.open().await.echo().await;
         sleep(DEPARTED_SIGNER_GRACE).await;
         let mut near = fleet.connect(NEAR_PORT).await;
-        assert_eq!(within("a new flow is refused", seconds(20), ended(&mut *near.read)).await, End::Reset);
+        assert_eq!(within("a new flow is rejected", seconds(20), ended(&mut *near.read)).await, End::Reset);
     });
 }
 
@@ -200,7 +200,7 @@ fn grants_of_removed_control_node_are_invalid_immediately() {
         demote(&fleet.world, signer).await;
         fleet.world.propose(Action::NodeRemove { node }).await.unwrap();
         let has_heard = |index| fleet.node(index).context().snapshot().unwrap().content.issuers.len() == 1;
-        until("the target and the relay hear of it", seconds(5), || has_heard(fleet.db) && has_heard(PAR)).await;
+        until("the target and the relay are notified", seconds(5), || has_heard(fleet.db) && has_heard(PAR)).await;
         let _near = fleet.connect(NEAR_PORT).await;
         assert!(timeout(DEPARTED_SIGNER_GRACE, fleet.accept()).await.is_err(), "a flow reached the target");
     });
@@ -263,7 +263,7 @@ fn relay_keeps_role_until_replaced_as_voter() {
         let relay = world.hosts[FRA].id.unwrap();
         world.propose(Action::RelayDrain { relay, draining: true }).await.unwrap();
         let votes = |world: &World| record(world).lease.voters.iter().any(|voter| voter.relay() == relay);
-        until("it votes no more", seconds(120), || !votes(&world)).await;
+        until("the relay is no longer a voter", seconds(120), || !votes(&world)).await;
         change_role(&mut world, FRA, Role::Node).await;
         sleep(seconds(20)).await;
         assert_eq!(world.replicas.started(), 1);

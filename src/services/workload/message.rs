@@ -437,6 +437,6 @@ mod tests {
         }
         let request = line(&Request { request: u64::MAX, action: Action::Reload(ProcessSignal::Hup) });
         assert!(matches!(read::<FromNode>(&request), Some(FromNode::Request(Request { request: u64::MAX, .. }))));
-        assert_eq!(read::<Order>(&request), None, "an older keeper ignores it");
+        assert_eq!(read::<Order>(&request), None, "an older keeper should ignore the request");
     }
 }

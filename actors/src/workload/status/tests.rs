@@ -31,7 +31,7 @@ mod containers;
 mod restores;
 
 fn api() -> Name {
-    "api".parse().expect("it is a name")
+    "api".parse().expect("valid name")
 }
 
 /// A workload on node 1 or 2 with the relays 1 to 3.
@@ -86,7 +86,7 @@ fn report(running: Option<u64>, failure: Option<&str>) -> FleetReport {
 
 fn member(number: u64, is_on_shared_host: bool) -> NodeRecord {
     NodeRecord {
-        name: format!("node-{number}").parse().expect("it is a name"),
+        name: format!("node-{number}").parse().expect("valid name"),
         public: [0; 32],
         roles: [Role::Node].into(),
         advertised: None,
@@ -142,7 +142,7 @@ fn status_explains_why_a_workload_is_not_running() {
     assert_eq!((found.state, found.reason.as_deref()), (WorkloadState::Stopping, Some("it is stopping on n1")));
 
     let alone = BTreeMap::from([(NodeId(1), report(None, None))]);
-    let reason = status(Wanted::Running, alone).reason.expect("it is down");
+    let reason = status(Wanted::Running, alone).reason.expect("the workload should be down");
     assert_eq!(reason, "its lease has no quorum: 1 of 3 relays are voting and 2 are required; missing: n2, n3");
 }
 
@@ -187,14 +187,14 @@ fn failover_needs_capacity_for_all_replicas_of_a_host() {
 fn only_healthy_replicas_count() {
     let found = |healthy_since: Option<WallTime>| {
         let mut state = agreed(Wanted::Running);
-        let spec = &mut state.workloads.workloads.get_mut(&api()).expect("it was added").spec;
+        let spec = &mut state.workloads.workloads.get_mut(&api()).expect("the workload exists").spec;
         spec.port = Some(80);
         spec.health = Some("/up".to_owned());
         let mut reports: BTreeMap<_, _> =
             (1..=3).map(|node| (NodeId(node), report((node == 1).then_some(7), None))).collect();
         let failed_check = Some("status\n500".to_owned());
         let health = ReplicaHealth { version: Version(1), healthy_since, failed_check, ..ReplicaHealth::default() };
-        let conditions = &mut reports.get_mut(&NodeId(1)).expect("it reports").workloads.conditions;
+        let conditions = &mut reports.get_mut(&NodeId(1)).expect("the node has a report").workloads.conditions;
         conditions.insert(api(), ReplicaCondition { running: Some(health), failure: None });
         show(state, reports)
     };
@@ -210,7 +210,7 @@ fn only_healthy_replicas_count() {
 #[test]
 fn old_failure_is_not_shown_as_the_cause_of_an_unhealthy_replica() {
     let mut state = agreed(Wanted::Running);
-    let spec = &mut state.workloads.workloads.get_mut(&api()).expect("it was added").spec;
+    let spec = &mut state.workloads.workloads.get_mut(&api()).expect("the workload exists").spec;
     spec.port = Some(80);
     spec.health = Some("/up".to_owned());
     let mut reports: BTreeMap<_, _> = (2..=3).map(|node| (NodeId(node), report(None, None))).collect();
@@ -221,7 +221,7 @@ fn old_failure_is_not_shown_as_the_cause_of_an_unhealthy_replica() {
     reports.insert(NodeId(1), holder);
     let found = show(state, reports);
     for (now, cause) in [(10_000, "it exited"), (200_000, "no answer")] {
-        let reason = found.why(WallTime(now)).expect("it is down");
+        let reason = found.why(WallTime(now)).expect("the workload should be down");
         assert!(reason.ends_with(cause), "{reason}");
     }
 }
@@ -268,7 +268,7 @@ fn host_with_a_full_disk_is_not_a_spare() {
 fn with_full_disk(full: NodeId) -> WorkloadStatus {
     let mut reports: BTreeMap<_, _> =
         (1..=3).map(|node| (NodeId(node), report((node == 1).then_some(7), None))).collect();
-    reports.get_mut(&full).expect("it reports").store_failure = Some("no space left".to_owned());
+    reports.get_mut(&full).expect("the node has a report").store_failure = Some("no space left".to_owned());
     show(with_members(Wanted::Running), reports)
 }
 
@@ -276,7 +276,7 @@ fn with_full_disk(full: NodeId) -> WorkloadStatus {
 fn verdict_is_absent_for_a_stopped_workload_and_marks_a_pending_start() {
     let reports = || (1..=3).map(|node| (NodeId(node), report(None, None))).collect();
     assert_eq!(show(with_members(Wanted::Stopped), reports()).verdict, None);
-    let verdict = show(with_members(Wanted::Running), reports()).verdict.expect("n1 is to start it");
+    let verdict = show(with_members(Wanted::Running), reports()).verdict.expect("n1 should have a pending start");
     assert!(verdict.awaits_start && verdict.for_replica("n1").is_some(), "{verdict:?}");
 }
 
@@ -287,7 +287,7 @@ fn status_names_a_host_whose_failure_would_lose_quorum() {
     let found = |has_lease: bool, controls: &[u64], together: &[u64], unreachable: &[u64]| {
         let mut state = agreed(Wanted::Running);
         state.nodes = (1..=5).map(|node| (NodeId(node), member(node, together.contains(&node)))).collect();
-        let record = state.workloads.workloads.get_mut(&api()).expect("it was added");
+        let record = state.workloads.workloads.get_mut(&api()).expect("the workload exists");
         record.spec.on = vec![NodeId(1), NodeId(2)];
         if !has_lease {
             record.spec.policy.available_mode = true;
@@ -306,13 +306,13 @@ fn status_names_a_host_whose_failure_would_lose_quorum() {
     assert_eq!(found(false, &[1], &[], &[]), "n1");
     assert_eq!(found(false, &[5], &[], &[]), "");
     assert_eq!(found(false, &[5], &[1, 5], &[]), "n1");
-    assert_eq!(found(false, &[1, 2], &[], &[]), "n1", "the loss of a node without a replica does no harm");
+    assert_eq!(found(false, &[1, 2], &[], &[]), "n1", "losing a node without a replica is harmless");
     assert_eq!(found(false, &[1, 2, 3], &[], &[]), "");
     assert_eq!(found(false, &[1, 3, 4], &[1, 3], &[]), "n1");
     assert_eq!(found(false, &[1, 3, 4], &[], &[4]), "n1");
-    assert_eq!(found(true, &[1], &[], &[]), "", "relays decide on a lease");
+    assert_eq!(found(true, &[1], &[], &[]), "", "leases depend only on relays");
     assert_eq!(found(true, &[5], &[1, 3], &[]), "n1");
-    assert_eq!(found(true, &[5], &[2, 3], &[]), "n2", "a lease ends with its voters");
+    assert_eq!(found(true, &[5], &[2, 3], &[]), "n2", "losing the voters ends the lease");
 }
 
 #[test]
@@ -350,7 +350,7 @@ fn kill_is_shown_but_not_counted_as_a_failure() {
 fn status_reports_missing_replicas() {
     let several = |placed: &[u64], reports: BTreeMap<NodeId, FleetReport>| {
         let mut state = agreed(Wanted::Running);
-        let record = state.workloads.workloads.get_mut(&api()).expect("it was added");
+        let record = state.workloads.workloads.get_mut(&api()).expect("the workload exists");
         record.spec.policy.replicas = 2;
         record.spec.port = Some(8_080);
         record.lease.voters.clear();
@@ -379,11 +379,12 @@ fn status_reports_missing_replicas() {
 #[test]
 fn stopping_workload_shows_the_removed_node_it_waits_for() {
     let mut state = agreed(Wanted::Stopped);
-    let record = state.workloads.workloads.get_mut(&api()).expect("it was added");
+    let record = state.workloads.workloads.get_mut(&api()).expect("the workload exists");
     record.spec.policy.replicas = 2;
     record.spec.on = vec![NodeId(1)];
     record.lease.voters.clear();
     record.placements = [1, 2].map(|node| (NodeId(node), PlacementRecord::default())).into();
-    let reason = show(state, BTreeMap::from([(NodeId(1), report(None, None))])).reason.expect("it is stopping");
+    let reason =
+        show(state, BTreeMap::from([(NodeId(1), report(None, None))])).reason.expect("the workload should be stopping");
     assert_eq!(reason, format!("it may still be running on n2 ({REMOVED})"));
 }

@@ -105,13 +105,13 @@ fn new_secret_value_starts_a_rollout_and_rollback_restores_the_old_value() {
     assert!(fleet.api().history.rollout_of(version).is_some_and(|rollout| rollout.state.is_under_way()));
     assert_eq!((fleet.keys_seen_by(3), fleet.keys_kept()), (vec![2], vec![1, 2]));
     let again = of_secrets(SecretAction::Reapply { name: name("db"), version });
-    assert_eq!(fleet.done(again.clone()), Outcome::Done { version }, "the workload has that value");
+    assert_eq!(fleet.done(again.clone()), Outcome::Done { version }, "the workload already has this value");
 
     let failure = Box::new(ReplicaFailure { version, reason: "it exited".to_owned(), ..ReplicaFailure::default() });
     fleet.rollout_step(RolloutStep::ReplicaFailed { node: NodeId(3), failure });
     assert_eq!(fleet.keys_seen_by(3), [1]);
     fleet.done(again.clone());
-    assert_eq!(fleet.keys_seen_by(3), [2], "the same value is tried again where it was rolled back");
+    assert_eq!(fleet.keys_seen_by(3), [2], "a rolled-back value should be retried");
 
     // However many values fail to be proven, the one that a rollback returns to stays.
     for key in 3..9 {
@@ -154,7 +154,7 @@ fn a_secret_is_removed_only_when_no_replica_can_need_it() {
     assert_eq!(fleet.code(remove.clone()), code::SECRET_IN_USE);
     let changed = Some(fleet.api().changed);
     fleet.done(of_workloads(WorkloadAction::Put { name: name("api"), spec: user(80, &[]), changed }));
-    assert_eq!(fleet.code(remove.clone()), code::SECRET_IN_USE, "a rollback would need it");
+    assert_eq!(fleet.code(remove.clone()), code::SECRET_IN_USE, "a rollback would need the secret");
     fleet.finish_rollout();
     fleet.done(remove.clone());
     assert_eq!((fleet.code(remove), fleet.keys_kept()), (code::SECRET_UNKNOWN, vec![]));

@@ -57,7 +57,7 @@ fn restore_never_lowers_epoch_and_old_primary_gets_no_writes() {
         let backup = places.world.backup().await.unwrap();
         places.world.crash(APP);
         places.databases.elect(1);
-        until("the epoch is agreed on", seconds(30), || held(&places, WEB) == Some(2)).await;
+        until("the epoch is committed", seconds(30), || held(&places, WEB) == Some(2)).await;
         sleep(seconds(1)).await;
         for lost in [1, 2] {
             places.databases.stop(lost);
@@ -83,7 +83,7 @@ fn restore_never_lowers_epoch_and_old_primary_gets_no_writes() {
             let why = || host.node.as_ref().unwrap().components().balancer.get(&orders())?.published()?.no_primary;
             let outdated = "db-0 may be a former primary: its database epoch is older than epoch 2";
             let refuses = || why().is_some_and(|why| why.contains(outdated));
-            until("it refuses writes to the old primary", seconds(20), refuses).await;
+            until("the balancer rejects writes to the old primary", seconds(20), refuses).await;
             assert_eq!(held(&places, index), Some(2));
         }
 
@@ -123,7 +123,7 @@ fn forced_removal_drops_node_from_balancers_and_routes_without_affecting_others(
             world.propose(Action::Capability(HealthAction::Add { name: name(server), spec }.into())).await.unwrap();
         }
         places.databases.elect(1);
-        until("the epoch is agreed on", seconds(30), || held(&places, APP) == Some(2)).await;
+        until("the epoch is committed", seconds(30), || held(&places, APP) == Some(2)).await;
         sleep(seconds(3)).await;
         let mut writer = connect(&world.hosts[APP].applications, world.hosts[APP].host, false).await.unwrap();
         let refusal = world.propose(Action::NodeRemove { node: stolen }).await.unwrap_err();
@@ -142,7 +142,7 @@ fn forced_removal_drops_node_from_balancers_and_routes_without_affecting_others(
                 .map(|server| server.name.clone())
                 .collect()
         };
-        until("the route has lost the server", seconds(5), || routed() == [name("app")]).await;
+        until("the server is removed from the route", seconds(5), || routed() == [name("app")]).await;
         sleep(seconds(5)).await;
         assert!(writer.is_open().await && writer.epoch == 2 && held(&places, APP) == Some(2));
 
