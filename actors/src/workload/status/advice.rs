@@ -11,7 +11,7 @@ impl View<'_> {
     /// `setup` and `node add` make every host after the third a plain node, so the advice starts with those nodes.
     pub(super) fn hint_to_move_voters(&self) -> String {
         if self.planner.could_vote_without_control() {
-            return "its votes will move to other relays within minutes, as long as its node can reach all of them"
+            return "other relays will vote on its lease within minutes, provided that its node can reach them all"
                 .to_owned();
         }
         let relays = self.input.agreed.as_ref().map(|state| state.relays()).unwrap_or_default();
@@ -31,10 +31,10 @@ impl View<'_> {
             }
         }
         if steps.len() < missing {
-            return "to survive their loss it needs relays on two other hosts, so add a host first: postroad node add \
-                    TARGET"
+            return "surviving the loss of the control nodes takes relays on two other hosts. Add a host first: \
+                    postroad node add TARGET"
                 .to_owned();
         }
-        format!("to survive their loss it needs relays on two other hosts: {}", steps.join("; "))
+        format!("surviving the loss of the control nodes takes relays on two other hosts: {}", steps.join("; "))
     }
 }

@@ -176,7 +176,7 @@ fn interrupted_restore_is_a_problem_but_a_running_restore_is_not() {
         status
             .reason
             .expect("the status should have a reason")
-            .starts_with("its data is being restored to restore point c2-a: ")
+            .starts_with("its data is being restored from restore point c2-a: ")
     );
     for code in ["WORKLOAD_DOWN", "WORKLOAD_FEW_COPIES", "WORKLOAD_HALF_RESTORED"] {
         assert_eq!(with_code(&problems, code), None);

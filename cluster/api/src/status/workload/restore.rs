@@ -168,7 +168,7 @@ impl MomentKind {
             Self::NewestCopy => "newest copy",
             Self::EarlierCopy => "earlier copy",
             Self::BeforeDeletion => "copy from before a deletion",
-            Self::BeforeSetBack => "copy from before a set-back",
+            Self::BeforeSetBack => "copy from before the disk was reverted",
             Self::BeforeRestore => "copy from before a restore",
             Self::Backup => "backup",
             Self::Unknown => "copy",
@@ -209,7 +209,7 @@ impl RestoreStatus {
         match &self.directory {
             Some(directory) => format!("restore point {moment} is being written to {directory}: {waits_for}"),
             None if self.has_only_images => format!("the images of backup {moment} are being loaded: {waits_for}"),
-            None => format!("its data is being restored to restore point {moment}: {waits_for}"),
+            None => format!("its data is being restored from restore point {moment}: {waits_for}"),
         }
     }
 }
@@ -220,10 +220,10 @@ impl RestoreOutcomeStatus {
     pub fn summary(&self) -> String {
         let Self { moment, node, .. } = self;
         match (&self.failure, &self.directory) {
-            (Some(failure), _) => format!("restoring to restore point {moment} was aborted: {failure}"),
+            (Some(failure), _) => format!("the restore of {moment} was aborted: {failure}"),
             (None, Some(directory)) => format!("restore point {moment} was written to {directory} on {node}"),
             (None, None) if self.has_only_images => format!("the images of backup {moment} were loaded on {node}"),
-            (None, None) => format!("its data was restored to restore point {moment}"),
+            (None, None) => format!("its data was restored from restore point {moment}"),
         }
     }
 }

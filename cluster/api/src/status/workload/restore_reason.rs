@@ -202,7 +202,7 @@ mod tests {
         let ended = |ago: u64| json!({ "moment": "m", "node": "a", "was_writing": true, "ended": NOW.0 - ago });
         let half = json!([{ "node": "a", "is_half_restored": true, "failure": "the disk is full" }]);
         for (more, is_planned, expected) in [
-            (json!({ "restore": writing }), true, "its data is being restored to restore point m: x"),
+            (json!({ "restore": writing }), true, "its data is being restored from restore point m: x"),
             (json!({ "restore": writing, "silent_hosts": ["a"] }), false, "its data is being restored"),
             (json!({ "restore": { "node": "a" } }), false, "a node is about to start it"),
             (json!({ "last_restore": ended(2_000) }), true, "it is starting on a; its data was restored"),
