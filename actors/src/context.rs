@@ -70,7 +70,7 @@ pub struct NodeContext {
     pub outbound: Arc<Endpoint>,
     /// Open connections by number.
     pub connections: Connections,
-    /// The actors.
+    /// The registry of the node's actors.
     pub registry: ActorRegistry,
     /// Trace spans of work outside of actors.
     pub trace_spans: TraceSpans,
@@ -116,7 +116,7 @@ struct PinnedControls {
 #[derive(Clone, Debug)]
 pub(crate) struct RefusedSnapshot {
     pub(crate) reason: String,
-    /// Whether the rejected snapshot was newer than the current one, so that the node is missing changes.
+    /// Whether the rejected snapshot was newer than the current one. If so, the node is missing changes.
     pub(crate) is_newer: bool,
 }
 

@@ -16,7 +16,8 @@ pub struct Intake {
 }
 
 impl Intake {
-    /// Accepts the next connection once the gate is open. This is cancel safe: dropping the future loses no connection.
+    /// Accepts the next connection, but not while accepting is paused. This is cancel safe: dropping the future loses
+    /// no connection.
     ///
     /// # Errors
     /// Returns the listener's errors.

@@ -92,7 +92,7 @@ pub(crate) trait LinkCarrier: Send + Sync {
     /// Opens a stream to the node at the other end of an image or data link. The caller applies the timeout.
     fn open_images(self: Arc<Self>, link: LinkId) -> BoxFuture<'static, Option<Box<dyn PeerStream>>>;
 
-    /// Closes the flows that were accepted on `own` and lead to a node that matches `meant`.
+    /// Closes the flows that were accepted on `own` and whose target node matches `meant`.
     fn end_flows(&self, own: LinkId, meant: &dyn Fn(NodeId) -> bool);
 
     /// Whether any relay carries a circuit to the node.

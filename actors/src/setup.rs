@@ -152,7 +152,7 @@ pub struct Invitation {
     pub fingerprint: Fingerprint,
     /// The one-time token.
     pub secret: JoinSecret,
-    /// The name that the node is to have.
+    /// The name of the new node.
     pub name: Name,
 }
 

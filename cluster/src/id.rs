@@ -133,7 +133,7 @@ impl LinkId {
         self.leads_to_replica() && self.0 & 1 << 30 != 0
     }
 
-    /// Whether it belongs to a workload: it leads to a replica, or to the workload's images.
+    /// Whether the link belongs to a workload. Its target is then a replica, or the workload's images.
     #[must_use]
     pub const fn leads_to_replica(self) -> bool {
         self.0 >> 63 == 1

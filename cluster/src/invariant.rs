@@ -129,7 +129,7 @@ pub fn check_registrations_live(relay: &Relay) -> Result<(), String> {
     Ok(())
 }
 
-/// Whether no registration went back to an older generation of the same node (RP-31).
+/// Checks that a registration never goes back to an older generation of the same node (RP-31).
 ///
 /// # Errors
 /// The first registration that did.

@@ -61,7 +61,7 @@ pub enum Event {
     Started,
     /// A newer snapshot whose signature, recipient, version and lease were checked.
     Snapshot {
-        /// The snapshot.
+        /// The verified snapshot.
         accepted: Box<ActiveSnapshot>,
     },
     /// A control node issued a certificate.
@@ -88,7 +88,7 @@ pub enum Event {
 pub enum Effect {
     /// Make this the active snapshot of the whole node.
     Snapshot {
-        /// The snapshot.
+        /// The snapshot to activate.
         accepted: Box<ActiveSnapshot>,
     },
     /// Keep the snapshot on disk for the next start.

@@ -143,7 +143,7 @@ const FINDINGS_MAX: usize = 50;
 /// A violated property.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Finding {
-    /// The property.
+    /// The name of the violated property.
     pub check: &'static str,
     /// The time since the start of the run.
     pub at: Duration,

@@ -50,7 +50,7 @@ pub struct Growth {
     pub relays: usize,
     /// How many hosts the fleet has when the workload is added.
     pub workload_at: usize,
-    /// Whether a control node reads only format level 3, so that the first voters are those of that level.
+    /// Whether a control node supports only format level 3. If so, the first voters are chosen by that level's rules.
     pub has_old_release: bool,
     /// The host that is temporarily partitioned when the voters first change.
     pub cut_off: Option<usize>,

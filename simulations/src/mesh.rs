@@ -127,7 +127,7 @@ pub struct FalseVerdict {
     /// The time since the start of the run.
     pub at: Duration,
     pub server: String,
-    /// The votes.
+    /// The votes behind the verdict.
     pub evidence: String,
 }
 

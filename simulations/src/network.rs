@@ -93,11 +93,11 @@ pub type Observer = Box<dyn FnMut(Instant, SocketAddr, SocketAddr, usize, bool) 
 /// One datagram, as an attacker who controls a host or a path sees it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Datagram {
-    /// The sender that it claims.
+    /// The source address, which may be forged.
     pub from: SocketAddr,
-    /// Its destination.
+    /// The destination address.
     pub to: SocketAddr,
-    /// Its content.
+    /// The UDP payload.
     pub bytes: Vec<u8>,
     /// How much later than usual it arrives.
     pub late: Duration,

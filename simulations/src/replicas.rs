@@ -78,7 +78,7 @@ struct Truth {
     output: BTreeMap<(Host, Name), Vec<String>>,
     /// Every one-off process that has ever had a keeper.
     one_offs: Vec<one_off::SimOneOff>,
-    /// The requests that no check has inspected yet.
+    /// The received requests that are waiting to be checked.
     arrivals: Vec<Arrival>,
     data: SimData,
 }

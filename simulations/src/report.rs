@@ -48,7 +48,7 @@ impl Report {
         }
     }
 
-    /// Whether no check found anything.
+    /// Whether all checks passed.
     #[must_use]
     pub const fn is_good(&self) -> bool {
         self.findings.is_empty()

@@ -109,7 +109,7 @@ impl SimHost {
 /// The state of one simulation run.
 pub struct World {
     pub seed: u64,
-    /// The network.
+    /// The simulated network that connects the hosts.
     pub fabric: VirtualNetwork,
     /// The hosts in order.
     pub hosts: Vec<SimHost>,

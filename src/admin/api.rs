@@ -197,7 +197,7 @@ impl ApiState {
     }
 }
 
-/// The most names that a not-found error lists. More would bury the message, and the hint leads to the full list.
+/// The most names that a not-found error lists. More would bury the message, and the hint shows how to list them all.
 const LISTED_NAMES_MAX: usize = 6;
 
 /// A not-found error that suggests a similar name, or lists the existing names if there are only a few.

@@ -230,7 +230,7 @@ pub struct Setting {
 /// A loaded configuration.
 #[derive(Clone, Debug)]
 pub struct Loaded {
-    /// The values.
+    /// The effective settings.
     pub config: Config,
     /// The same values by key, with their origins.
     pub settings: Vec<Setting>,

@@ -18,7 +18,7 @@ use serde_json::{Value, json};
 
 use self::lines::Lines;
 
-/// Returns the binary of another release whose names are to be recorded.
+/// Returns the binary of another release, if the test should record that release's names.
 fn other_program() -> Option<Program> {
     env::var_os("POSTROAD_CONTRACT_PROGRAM").map(|path| Program::at(path.into()))
 }

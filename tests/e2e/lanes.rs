@@ -16,7 +16,7 @@ use rustix::process::Signal;
 
 const NAMES: [&str; 5] = ["ams-1", "fra-1", "par-1", "web-1", "db-1"];
 
-/// The consumer.
+/// The index of the consumer in `NAMES`.
 const WEB: usize = 3;
 
 /// The content repeats after a prime number of bytes, so that lost or duplicated data is always detected.

@@ -65,7 +65,7 @@ fn a_migration_reaches_the_running_database_and_leaves_nothing_behind() {
     site.serves(&env, "one");
     let original = site.original(&env)["State"].clone();
 
-    // The command runs alongside the original, on the original's networks.
+    // The command runs alongside the adopted project, on the same networks.
     fs::write(&file, PROJECT.replace("IMAGE", "web:2")).unwrap();
     let update = format!("--compose {} --timeout 200", file.display());
     let failed = site.cli(&env, "set", &format!("{update} --env THEN=fail"));

@@ -75,7 +75,7 @@ fn av17_containers_reach_links_by_name_on_every_host_and_keep_their_network() {
     });
 }
 
-/// Returns the original's first process.
+/// Returns the init process of the adopted container.
 fn adopt_and_link(env: &EngineEnv) -> Value {
     let engine = env.engine(1);
     engine.run("docker network create shop; docker run -d --pull never --name web --network shop -p 8080:80 web:1");

@@ -28,7 +28,7 @@ pub enum SendError {
     /// The mailbox is full for this class of event.
     #[error("{path} is busy: {depth} events are queued. Try again later")]
     Busy {
-        /// The actor.
+        /// The actor's path.
         path: Arc<str>,
         /// The number of queued events.
         depth: usize,
@@ -36,19 +36,20 @@ pub enum SendError {
     /// The actor is not running: not started yet, restarting, stopped or failed.
     #[error("{path} is not running. Try again after it has started")]
     Down {
-        /// The actor.
+        /// The actor's path.
         path: Arc<str>,
     },
     /// The handle belongs to an incarnation of the actor that has ended.
     #[error("{path} restarted during this operation. Start over")]
     Stale {
-        /// The actor.
+        /// The actor's path.
         path: Arc<str>,
     },
-    /// More timers, exits and results are queued than the actor can have requested, so the actor has been failed.
+    /// The internal queue of timers, exits and results overflowed, which indicates a bug. The actor was marked as
+    /// failed.
     #[error("{path} was marked as failed because it had {depth} pending timers and results. This is a bug")]
     Overflow {
-        /// The actor.
+        /// The actor's path.
         path: Arc<str>,
         /// The number of queued events.
         depth: usize,
@@ -56,10 +57,10 @@ pub enum SendError {
     /// The actor has too many tasks, timers or pending requests.
     #[error("{path} has reached its limit of {max} {what}")]
     TooMany {
-        /// The actor.
+        /// The actor's path.
         path: Arc<str>,
         what: &'static str,
-        /// The limit.
+        /// The limit that was reached.
         max: usize,
     },
 }
@@ -85,14 +86,14 @@ pub enum AskError {
     Refused(SendError),
     /// The actor exited before it replied.
     Ended {
-        /// The actor.
+        /// The actor's path.
         path: Arc<str>,
     },
     /// The request timed out. The actor may still process it.
     Timeout {
-        /// The actor.
+        /// The actor's path.
         path: Arc<str>,
-        /// The timeout.
+        /// How long the caller waited.
         within: Duration,
     },
 }
@@ -278,8 +279,8 @@ impl<B: Behavior, R: Send + 'static> Handle<B, R> {
     /// `within`. The task belongs to the current turn's trace and is aborted when the incarnation ends. A panic in the
     /// task fails the actor.
     ///
-    /// If the actor is at its task limit, it receives `expired` immediately instead of failing, because others may be
-    /// causing that load.
+    /// If the actor is at its task limit, it receives `expired` immediately instead of failing, because the load may
+    /// come from external requests.
     pub fn spawn_for_event(
         &self,
         within: Duration,

@@ -176,7 +176,7 @@ pub struct RestartView {
 /// A published state.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct StateView {
-    /// The actor.
+    /// The actor's path.
     pub path: String,
     /// How old it is, in milliseconds.
     pub age_ms: u64,

@@ -162,7 +162,7 @@ pub enum ReplayError {
     },
     /// The behavior failed on this event.
     Failed {
-        /// The event.
+        /// The event's sequence number.
         number: u64,
         error: String,
     },

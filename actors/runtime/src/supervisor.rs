@@ -51,7 +51,7 @@ pub enum AddError {
     /// The supervisor already has the maximum number of children.
     #[error("{path} has reached its limit of {max} children. Remove one")]
     Full {
-        /// The supervisor.
+        /// The supervisor's path.
         path: Arc<str>,
         max: usize,
     },

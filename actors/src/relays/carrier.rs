@@ -1,4 +1,4 @@
-//! Implements `LinkCarrier`, the interface that relays offer to the capability that routes links.
+//! Implements `LinkCarrier`, the interface through which workload routing uses the relays.
 
 use std::{
     collections::BTreeMap,
@@ -76,7 +76,7 @@ impl LinkCarrier for RelaysContext {
     }
 
     fn end_flows(&self, own: LinkId, meant: &dyn Fn(NodeId) -> bool) {
-        // Flows that other nodes have opened to this node's replica are on the same link.
+        // Close only outbound flows. Inbound flows to the local replica use the same link ID.
         self.flows.revoke_where(|flow| flow.link == own && flow.consumer && flow.tunnel.is_some() && meant(flow.peer));
     }
 

@@ -269,7 +269,7 @@ impl RelaysContext {
         doubt.is_some_and(|(suspect_routes, until)| suspect_routes == generation && self.node.now() < until)
     }
 
-    /// Whether a relay is stale for a link, so that its new flows avoid that relay (RP-35).
+    /// Whether a relay is stale for a link. The link's new flows avoid a stale relay (RP-35).
     pub fn is_stale(&self, relay: NodeId, link: LinkId) -> bool {
         let applied = read(&self.applied).get(&relay).copied().unwrap_or_default();
         let now = self.node.clock.wall();

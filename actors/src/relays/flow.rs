@@ -231,7 +231,7 @@ impl Flows {
         lock(&self.open).len()
     }
 
-    /// Whether no flow is open.
+    /// Returns `true` if there are no open flows.
     pub fn is_empty(&self) -> bool {
         self.len() == 0
     }

@@ -18,7 +18,7 @@ pub enum FlowSide {
 }
 
 impl FlowSide {
-    /// The name of the end.
+    /// Returns `consumer` or `target`.
     pub const fn as_str(self) -> &'static str {
         match self {
             Self::Consumer => "consumer",

@@ -14,7 +14,7 @@ pub struct Output {
     pub data: Value,
     /// The human-readable result. If it is empty, nothing is printed.
     pub human: String,
-    /// Unusual findings that are not errors.
+    /// Non-fatal warnings.
     pub warnings: Vec<String>,
     /// The trace of a change, for `postroad trace`.
     pub trace: Option<TraceId>,

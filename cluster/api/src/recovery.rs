@@ -22,8 +22,8 @@ use crate::{
     types::backups::ListedBackup,
 };
 
-/// How long a workload may take after the last order. The longest lease, a pull and the recovery of a database fit in
-/// this time. A restore in progress has no limit, because its duration depends on the size of the data.
+/// How long a workload may take to start after the last order. This allows for the longest lease, an image pull and a
+/// database's crash recovery. A restore in progress has no limit, because its duration depends on the size of the data.
 const START_TIMEOUT: Duration = Duration::from_mins(4);
 
 /// How long a rejected request is retried. A new host needs a few seconds to get its snapshot and the backups' keys.
@@ -41,7 +41,8 @@ pub struct LostHosts {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Phase {
-    /// Only standbys take over. A new host that joined first would count as a former owner with files of its own.
+    /// In this phase, only standbys take over. A new host reuses the lost owner's identity, so if it joined first, the
+    /// promotion would record it as a former owner that still has data.
     BeforeNewHosts,
     AfterNewHosts,
 }
@@ -56,12 +57,12 @@ pub enum Order {
         /// The standby's copy, or `None` if the standby has not listed it yet.
         copy: Option<Moment>,
     },
-    /// Make this node the host of the data, in place of an owner that gets no new host.
+    /// Store the data on this node, because the lost owner gets no new host.
     ChooseHost(String),
     Restore {
         point: Moment,
         host: String,
-        /// Whether the host is the standby, and becomes the owner first.
+        /// Whether the host is the standby. If so, it becomes the owner before the restore.
         takes_over: bool,
     },
 }
@@ -112,7 +113,7 @@ impl LostHosts {
 
     /// Whether every node that may run the workload is lost, and none gets a new host.
     fn leaves_no_node(&self, status: &WorkloadStatus) -> bool {
-        // While there are too few relays for a lease, only the owner is a candidate.
+        // While there are too few relays for a lease, `candidates` lists only the owner, so add the data's other nodes.
         let others = status.data.iter().flat_map(|data| data.standby.iter().chain(&data.unreachable));
         let mut nodes = status.candidates.iter().map(|candidate| &candidate.node).chain(others);
         !status.candidates.is_empty() && nodes.all(|node| self.is_unreplaced(node))
@@ -126,7 +127,8 @@ impl LostHosts {
 }
 
 impl WorkloadRecovery {
-    /// Restarts the timeouts, and forgets a failure to list the backups, which a new host may be able to reach.
+    /// Restarts the timeouts. Also clears a failure to list the backups, because a new host may be able to reach the
+    /// repository.
     pub fn start_phase(&mut self) {
         self.last_progress = Duration::ZERO;
         self.first_rejection = None;
@@ -209,7 +211,8 @@ impl WorkloadRecovery {
         if let Some(restore) = status.last_restore.as_deref().filter(|restore| restore.id >= *entry)
             && let Some(failure) = &restore.failure
         {
-            // Below format level 5, the images of another revision are loaded by a restore that then reports a failure.
+            // Below format level 5, restoring the images of another revision loads them but still reports a failure.
+            // That failure is expected, because the recovery switches to that revision.
             let has_switched = self.accepted.iter().any(|(order, _)| matches!(order, Order::UseRevision(_)));
             let will_switch = RestorePoints::of_copies(status).rollback_target(self.chosen.as_ref()?).is_some();
             let is_expected = restore.has_only_images && !lost.supports_takeover() && (has_switched || will_switch);

@@ -23,7 +23,7 @@ use crate::{
 #[derive(Clone, Debug)]
 pub struct RestorePoints<'a> {
     pub status: &'a WorkloadStatus,
-    /// The newest first. A copy comes before a backup of the same time, because it needs no download.
+    /// Sorted newest first. A copy comes before a backup with the same timestamp, because it needs no download.
     pub all: Vec<Moment>,
     /// Why the repository's backups could not be listed.
     pub backups_failure: Option<String>,
@@ -39,7 +39,8 @@ pub enum Selector {
     Id(String),
     /// The files that the last restore replaced.
     Undo,
-    /// The newest restore point without an open deletion or damage alert, or else the least doubtful one.
+    /// The newest restore point that is not affected by an open deletion or damage alert. If all are affected, the one
+    /// with the least serious [`Objection`].
     NewestGood,
     /// The copy on which a promoted standby would start.
     StandbyCopy,
@@ -75,7 +76,7 @@ pub enum NoMatch<'a> {
 }
 
 impl Objection {
-    /// Whether the restore point is chosen only by its id.
+    /// Whether this objection excludes the restore point from automatic selection. It can still be chosen by its id.
     const fn excludes(self) -> bool {
         matches!(self, Self::Replaced | Self::Foreign | Self::Damaged)
     }
@@ -112,8 +113,8 @@ impl<'a> RestorePoints<'a> {
         }
     }
 
-    /// Adds the backups that the log knows to exist, for when no host can list the repository: the last one, the held
-    /// one, and the newest one that is not damaged.
+    /// Adds the backups that are recorded in the log: the last backup, the held backup, and the newest undamaged
+    /// backup. This is the fallback if the repository cannot be listed.
     pub fn add_recorded_backups(&mut self, now: WallTime) {
         let status = self.status;
         let Some(backups) = &status.backup else { return };
@@ -204,8 +205,9 @@ impl<'a> RestorePoints<'a> {
         }
     }
 
-    /// The revision to return to for a restore point: the one that wrote it, or its predecessor if that was never
-    /// proven. It is `None` if the current revision has the same images and volumes, and so fits the data too.
+    /// Returns the revision to roll back to for a restore point. This is the revision that wrote the data or, if that
+    /// revision was never proven, its predecessor. Returns `None` if the current revision has the same images and
+    /// volumes, because it is then compatible with the data too.
     #[must_use]
     pub fn rollback_target(&self, point: &Moment) -> Option<u32> {
         let history = self.status.restore_history.as_ref()?;
@@ -233,18 +235,19 @@ impl<'a> RestorePoints<'a> {
         self.rollback_target(&Moment { revision, ..point })
     }
 
-    /// Whether a restore point is missing what a deletion with an open alert removed.
+    /// Whether a restore point is missing data because of a deletion whose alert is still open.
     fn is_after_deletion(&self, point: &Moment) -> bool {
         let status = self.status;
         let time = point.taken;
         let held_copies = status.kept_copies.iter().filter(|copy| copy.kind == MomentKind::BeforeDeletion);
-        // Each deletion has the time of the last good data, and the time by which it had happened.
+        // Each deletion is a pair of times: when the data was last intact, and by when it had been deleted.
         let mut deletions: Vec<(WallTime, WallTime)> = held_copies.map(|copy| (copy.taken, copy.taken)).collect();
-        // A held copy dates a deletion more exactly than the backup of the night before does.
+        // If a held copy and the held backup show the same deletion, use the copy, because its time is more precise.
         if let Some(held) = status.backup.as_ref().and_then(|backups| backups.held.as_ref())
             && !deletions.iter().any(|(good, _)| (held.taken..=held.since).contains(good))
         {
-            // A standby that stopped getting copies before that deletion's backup has checked each of them itself.
+            // If the standby's copies all predate the backup that revealed the deletion, the standby has already
+            // checked each of them for deletions. In that case, this deletion applies only to backups.
             let found = status.when_deletion_was_found(held);
             if point.kind == MomentKind::Backup || status.kept_copies.iter().any(|copy| copy.taken >= found) {
                 deletions.push((held.taken, found));
@@ -271,10 +274,11 @@ impl<'a> RestorePoints<'a> {
         Ok(chosen)
     }
 
-    /// If the last restore replaced no files, an older held copy must not stand in for them.
+    /// Returns the copy of the files that the last restore replaced. If that restore replaced nothing, returns `None`
+    /// instead of the copy from an earlier restore.
     fn last_replaced(&self) -> Option<&Moment> {
         let newest = self.all.iter().find(|copy| copy.kind == MomentKind::BeforeRestore)?;
-        // The copy is dated by its host's clock, and the restore by the leader's.
+        // Allow for clock skew, because the copy's time comes from its host and the restore's time from the leader.
         if let Some(last) = &self.status.last_restore
             && last.was_writing
             && last.failure.is_none()

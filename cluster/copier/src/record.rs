@@ -83,7 +83,7 @@ pub(crate) struct State {
     pub(crate) offered: Option<Finished>,
     /// The highest counter that this host has assigned to a generation.
     pub(crate) counter: u64,
-    /// The journal holds all changes that lead to `record.copy`, but may not be applied to the files yet.
+    /// Whether the journal contains all changes for `record.copy`, which may not have been applied to the files yet.
     pub(crate) is_applying: bool,
     /// Whether the files differed from the copy when they were last checked.
     pub(crate) is_damaged: bool,

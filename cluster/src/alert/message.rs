@@ -246,9 +246,9 @@ impl fmt::Display for Integration {
 pub struct DeliveryError {
     /// The human-readable reason, as a sentence without a final period.
     pub reason: String,
-    /// Whether the receiver rejected the message permanently, so that retrying is pointless.
+    /// Whether the receiver rejected the message permanently. If so, retrying is pointless.
     pub is_final: bool,
-    /// Whether other receivers of the integration got the message, so that someone was notified.
+    /// Whether other receivers of the integration got the message, which means that someone was notified.
     #[serde(default, with = "Since::<2>")]
     pub is_partial: bool,
 }

@@ -53,7 +53,7 @@ pub struct JoinedLater {
 /// A human-readable description of a change made after the backup.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Finding {
-    /// Whether the restored cluster has adopted the change, so that the operator does not need to repeat it.
+    /// Whether the restored cluster has adopted the change. If so, the operator does not need to repeat it.
     pub is_kept: bool,
     /// A noun and a name, such as `link db`.
     pub subject: String,

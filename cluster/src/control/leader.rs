@@ -69,7 +69,7 @@ pub enum Event {
     },
     /// A node sent a report.
     Reported {
-        /// The node.
+        /// The node that sent the report.
         from: NodeId,
         report: Box<FleetReport>,
     },

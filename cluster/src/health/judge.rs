@@ -68,7 +68,7 @@ pub struct Agreed {
     pub servers: BTreeMap<Name, ServerRecord>,
     /// The nodes, with their names and failure domains.
     pub nodes: BTreeMap<NodeId, (Name, FailureDomain)>,
-    /// The thresholds.
+    /// The thresholds that decide the vote.
     pub rules: Rules,
     /// Whether the cluster's format level can record that no prober reaches a marked server.
     #[serde(default, with = "Since::<2>")]
@@ -112,7 +112,7 @@ pub enum Event {
     StateChanged { agreed: Box<Agreed> },
     /// A node has reported.
     Reported {
-        /// The node.
+        /// The node that sent the report.
         from: NodeId,
         report: HealthReport,
         /// The relays to which it has a session.

@@ -103,7 +103,7 @@ pub enum Event {
         server: Name,
         /// The version of its specification.
         changed: Version,
-        /// The result.
+        /// The probe's result.
         outcome: Result<ProbeSuccess, ProbeError>,
     },
     /// New load and memory figures for the host.

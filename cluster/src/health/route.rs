@@ -23,7 +23,7 @@ pub struct RouteServer {
     pub marked: bool,
     /// Why it should get no connections. This is set only if all servers of the route are bad (MH-21).
     pub verdict: Option<Verdict>,
-    /// Whether no prober reaches it, although there are too few probers for a verdict (MH-27).
+    /// Set if none of the probers can reach the server, but there are too few of them for a verdict (MH-27).
     #[serde(default, with = "Since::<2>")]
     pub unreached: bool,
     /// The resolved addresses that must not be given to clients (MH-28).

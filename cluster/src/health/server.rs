@@ -189,7 +189,7 @@ impl Mark {
         Self { since, evidence: NOT_REACHED_YET.to_owned(), unreached: false, bad_addresses: BadAddresses::new() }
     }
 
-    /// Whether no prober has reached the server since it was added or its service was changed.
+    /// Whether the server has never been reached since it was added or its service was changed.
     #[must_use]
     pub fn is_of_new_server(&self) -> bool {
         self.evidence == NOT_REACHED_YET

@@ -21,14 +21,14 @@ pub const PAGE_REQUESTS_MAX: usize = 32;
 /// fleet-wide page queries eight nodes at once, so a quarter of [`PAGE_REQUESTS_MAX`] stays free.
 pub const PAGES_PER_NODE_MAX: usize = 3;
 
-/// Maximum number of log entries whose traces a control node keeps until nodes have fetched the resulting snapshots,
-/// which takes seconds.
+/// Maximum number of Raft entries for which a control node keeps a trace. A trace is needed only for a few seconds,
+/// until the nodes have fetched the resulting snapshots.
 pub const TRACED_ENTRIES_MAX: usize = 256;
 
 /// Maximum number of steps that a node reports for one trace, counted from the start.
 pub const TRACE_SHOWN_MAX: usize = 500;
 
-/// Maximum number of steps that a console page shows for one trace. This is the full reports of eight nodes.
+/// Maximum number of steps that a console page shows for one trace. This is enough for full reports from eight nodes.
 pub const TRACE_PAGE_STEPS_MAX: usize = 8 * TRACE_SHOWN_MAX;
 
 /// Maximum size of one node's part of a fleet-wide console page. 256 circuits with 8 channels each take about 400 KiB,

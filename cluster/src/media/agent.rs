@@ -120,7 +120,7 @@ pub enum Event {
     StateChanged(Option<Box<Agreed>>),
     /// A node has reported.
     Reported {
-        /// The node.
+        /// The node that sent the report.
         from: NodeId,
         report: Box<BalancerReport>,
     },

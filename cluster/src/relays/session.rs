@@ -50,7 +50,7 @@ pub struct Session {
     pub endpoints: BTreeMap<LinkId, Endpoint>,
     /// Pings sent in this session.
     pub pings: u64,
-    /// Whether no reply has arrived since the last ping was sent.
+    /// Whether the session is still waiting for a reply after its last ping.
     #[serde(default)]
     pub awaits_pong: bool,
     /// The version that the relay reports as applied.

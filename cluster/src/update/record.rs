@@ -272,7 +272,7 @@ impl Phase {
         matches!(self, Self::Replacing | Self::Rejoining)
     }
 
-    /// Whether a committed replacement can lead to this phase.
+    /// Whether a node can enter this phase after it has committed to replacing its binary.
     pub(super) const fn is_after_replacing(self) -> bool {
         matches!(self, Self::Unobserved | Self::Rejoining | Self::Failed) || self.is_settled()
     }

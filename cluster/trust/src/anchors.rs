@@ -41,7 +41,7 @@ pub struct Anchors {
 pub struct SnapshotKey {
     /// The control node that signs with it.
     pub node: NodeId,
-    /// The key.
+    /// The public half of the signing key.
     pub public: PublicKey,
 }
 
@@ -161,7 +161,7 @@ impl Anchors {
             let Some(authority) = self.readable(der) else { continue };
             match verify_path_to(der, leaf, issuer, wall) {
                 Ok(()) => return Ok(authority),
-                // Prefer the error from the authority that the path leads to, because it is the most specific.
+                // Prefer the error from the authority that issued the chain, because it is the most specific.
                 Err(error) => refusal = classify(&error).unwrap_or(refusal),
             }
         }
@@ -186,8 +186,8 @@ fn verify_path_to(authority: &[u8], leaf: &[u8], issuer: &[u8], wall: WallTime) 
     Ok(())
 }
 
-/// Translates a webpki error. Returns `None` if the path simply does not lead to that authority. Our parser has already
-/// rejected most of these cases, so webpki is a second line of defense.
+/// Translates a webpki error. Returns `None` if the chain was simply not issued by that authority. Our parser has
+/// already rejected most of these cases, so webpki is a second line of defense.
 const fn classify(error: &webpki::Error) -> Option<TrustError> {
     use webpki::Error;
     Some(match error {

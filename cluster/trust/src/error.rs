@@ -88,7 +88,7 @@ pub enum TrustError {
     CertificateNameConstraint { position: ChainPosition },
     /// The peer's identity is valid, but it does not have the required role.
     RoleMissing {
-        /// The peer.
+        /// The peer's node ID.
         node: NodeId,
         needed: Role,
         /// The roles in the peer's certificate.

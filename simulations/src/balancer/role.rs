@@ -89,7 +89,7 @@ impl DatabaseFixture {
 
 /// A client of a balancer.
 pub struct Client {
-    /// Its connection.
+    /// The client's connection to the balancer.
     pub stream: TcpStream,
     /// The epoch of the node that was reached.
     pub epoch: u64,

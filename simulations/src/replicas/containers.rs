@@ -100,7 +100,7 @@ struct Truth {
     gated: usize,
     /// How many times a [`SEED`] service was started.
     seedings: usize,
-    /// The requests that no check has inspected yet.
+    /// The received requests that are waiting to be checked.
     arrivals: Vec<Arrival>,
     data: SimData,
 }
@@ -116,7 +116,7 @@ struct Machine {
     images: BTreeMap<String, bool>,
     containers: BTreeMap<String, SimContainer>,
     keepers: BTreeMap<ReplicaId, SimKeeper>,
-    /// The originals that a keeper has held, and whether each is sealed.
+    /// The adopted containers and projects that a keeper has supervised, and whether each is sealed against restarts.
     originals: BTreeMap<Name, bool>,
     /// Counts the events that a real engine would emit.
     events: u64,
@@ -240,8 +240,8 @@ impl Truth {
         all.filter(|(_, container)| container.runs())
     }
 
-    /// Returns the epoch of the replica that a container belongs to. An original belongs to a replica while a project's
-    /// keeper holds it.
+    /// Returns the epoch of the replica that a container belongs to. An adopted container belongs to a replica while it
+    /// is registered with a project's keeper.
     fn epoch_of(&self, host: Host, container: &SimContainer) -> Option<Epoch> {
         let mut keepers = self.machines.get(&host).into_iter().flat_map(|machine| &machine.keepers);
         container
@@ -440,8 +440,8 @@ impl SimEngines {
         });
     }
 
-    /// While this is set, the containers that start on a host run where no keeper can hold or kill them, and the engine
-    /// cannot remove them.
+    /// While this is set, containers that start on the host escape: keepers cannot supervise or kill them, and the
+    /// engine cannot remove them.
     pub fn set_escapes(&self, host: Host, has_escapes: bool) {
         self.change(|truth| truth.machine(host).has_escapes = has_escapes);
     }

@@ -30,7 +30,7 @@ const TIGHT_LOSS_SECONDS: u32 = owners::COPY_EVERY_SECONDS;
 pub(super) struct Plan {
     pub(super) nodes: Vec<NodePlan>,
     pub(super) workloads: Vec<WorkloadPlan>,
-    /// Whether plain nodes become relays only once the workloads run, so that voters move to them.
+    /// Whether plain nodes become relays only after the workloads have started. This makes the leases switch voters.
     pub(super) has_late_relays: bool,
     pub(super) earlier: Option<Earlier>,
     pub(super) firewall: Option<Firewall>,

@@ -147,7 +147,7 @@ pub struct State {
     pub reset: Option<Instant>,
     /// When the node or host of an end went down.
     pub broken: Option<Instant>,
-    /// Whether the consumer's host or node is gone, so that the flow's end is not observed there.
+    /// Whether the consumer's host or node is gone. If so, the consumer does not observe the end of the flow.
     pub client_gone: bool,
     /// Whether the target's host or node is gone.
     pub server_gone: bool,
@@ -168,10 +168,10 @@ pub struct State {
 /// One flow.
 #[derive(Debug)]
 pub struct Flow {
-    /// Its number; its content depends on it.
+    /// The flow's number, which determines its content.
     pub number: u64,
     pub slot: usize,
-    /// Its link.
+    /// The link that the flow uses.
     pub route: Route,
     pub plan: Plan,
     /// When the consumer connected.

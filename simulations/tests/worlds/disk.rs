@@ -41,7 +41,7 @@ impl<T: Clone + Debug + PartialEq> History<T> {
         self.states.last().unwrap()
     }
 
-    /// Records the next state, and returns the `done` callback for the call that leads to it.
+    /// Records the next state, and returns the `done` callback for the call that produces that state.
     fn push(&mut self, state: T) -> Done {
         let number = self.states.len();
         self.states.push(state);

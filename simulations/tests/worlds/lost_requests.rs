@@ -157,9 +157,9 @@ async fn lose_host_during(method: &str, is_reused: bool) -> (Result<usize, Failu
     (ended.answer, hosts)
 }
 
-// AV-45, together with `post_fails_without_retry_after_host_loss`,
-// `request_is_retried_only_when_safe` for the other methods, and `requests_are_routed_to_responsive_replica` for the
-// status 502 of such a failure.
+// Covers AV-45 for GET. The other methods are covered by `post_fails_without_retry_after_host_loss` and
+// `request_is_retried_only_when_safe`. `requests_are_routed_to_responsive_replica` checks that a request that is not
+// retried fails with status 502.
 #[test]
 fn get_is_retried_on_another_replica_after_host_loss() {
     for is_reused in [false, true] {

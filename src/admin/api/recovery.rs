@@ -1,4 +1,4 @@
-//! The handlers for the way back from a loss: backups, the report of a restore, re-enrolment, and the recent log.
+//! The handlers for disaster recovery: backups, the restore report, re-enrolment, and the recent log.
 
 use std::collections::BTreeSet;
 
@@ -65,7 +65,8 @@ fn report(state: &ClusterState, restore: &Restore, facts: Option<&LeaderFacts>) 
         state.nodes.iter().filter(|(node, _)| wanted(**node)).map(|(_, record)| record.name.to_string()).collect()
     };
     let is_not_compared = |node: NodeId| node < restore.node && !restore.heard.contains_key(&node);
-    // A node gets a snapshot of the restored cluster only after it has shown its last one.
+    // A node gets a snapshot of the restored cluster only after it has presented its previous snapshot. A node that
+    // reports such a snapshot has therefore connected, even if it had nothing newer to compare.
     let follows = |node| {
         facts.and_then(|facts| facts.reports.get(&node)).is_some_and(|report| report.snapshot >= restore.version)
     };
@@ -105,8 +106,8 @@ impl ApiState {
         Ok(endpoint::RESTORE_REPORT.answer(&report(&state, restore, facts.as_ref())).warn(warnings))
     }
 
-    /// Accepts the findings of a restore, and answers with its report. If a node has added a finding meanwhile, nothing
-    /// is accepted, and the report shows that.
+    /// Accepts the findings of a restore, and returns the restore report. If a node has added a finding in the
+    /// meantime, nothing is accepted, and the report shows that.
     async fn restore_accept(&self, call: &ApiRequest) -> ApiResult {
         let (state, _) = self.state().await?;
         self.propose(Action::RestoreAccept { findings: latest_restore(&state)?.findings.len() as u64 }).await?;
@@ -119,7 +120,7 @@ impl ApiState {
         Ok(data(json!({ "controls": controls })))
     }
 
-    /// Takes an operator's word that hosts are off, unless the leader hears one of them.
+    /// Records the operator's declaration that hosts are off. Rejects it if any of them still responds to the leader.
     async fn declare_nodes_off(&self, call: &ApiRequest) -> ApiResult {
         let wanted = call.read(endpoint::NODES_OFF)?;
         if wanted.nodes.is_empty() {
@@ -141,7 +142,8 @@ impl ApiState {
             }
             nodes.insert(node);
         }
-        // The declaration needs level 4, and a lost host would prevent the cluster from ever reaching it.
+        // The declaration needs format level 4. Raise the level without the lost hosts, which would otherwise block it
+        // forever.
         self.service()?.raise_level_without(&nodes, Level(4)).await?;
         self.propose(Action::NodesOff { nodes }).await?;
         Ok(data(json!({ "nodes": wanted.nodes })))
@@ -165,7 +167,7 @@ impl ApiState {
         };
         let context = self.context();
         let secret = JoinSecret::generate(&*context.entropy);
-        // The leader's clock stamps the entry, and may be behind this one.
+        // Leave a margin, because the entry is timestamped by the leader, whose clock may be behind this node's.
         let expires = context.wall().after(TOKEN_LIFETIME_MAX).before(postroad_cluster::limits::CLOCK_OFF_MIN * 12);
         let token = secret.id();
         let verifier = VerifierBytes(secret.hash());
@@ -187,7 +189,7 @@ impl ApiState {
         Ok(output)
     }
 
-    /// Refuses a control node that answers the leader.
+    /// Rejects re-enrolling a control node that still responds to the leader.
     async fn check_lost(&self, node: NodeId, name: &Name) -> Result<(), Failure> {
         let members = self.facts().await.map(|facts| facts.control.members).unwrap_or_default();
         if members.iter().any(|member| member.id == node && member.live == Some(true)) {
@@ -196,7 +198,7 @@ impl ApiState {
         Ok(())
     }
 
-    /// Refuses to re-enrol a node that works (RP-56), because whoever gets the re-enrolment command can take its place.
+    /// Rejects re-enrolling a working node (RP-56), because anyone with the re-enrolment command could take its place.
     async fn check_failed(&self, node: NodeId, name: &Name) -> Result<(), Failure> {
         let is_heard = self.settled_facts().await.is_none_or(|facts| facts.hears(node));
         if reenrol::is_needed(name, is_heard, &self.status().await.into_inner().problems) {

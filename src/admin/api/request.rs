@@ -21,7 +21,7 @@ use crate::model::query::Query;
 pub(super) struct Route {
     pub(super) pattern: Pattern,
     pub(super) open_to: OpenTo,
-    /// Whether the response depends only on the node's snapshot, so that a client can long-poll for changes.
+    /// Whether the response depends only on the node's snapshot. If so, a client can long-poll for changes.
     pub(super) is_snapshot_only: bool,
     pub(super) handler: &'static dyn Handler,
 }

@@ -281,8 +281,9 @@ impl ApiState {
         self.change_workload(call, WorkloadAction::Order { name: name.clone(), order }, name).await
     }
 
-    /// Rejects releasing an original if the release could not complete. It would stop all other replicas, and cannot be
-    /// canceled. Before the takeover, there are no other replicas.
+    /// Rejects releasing an adopted container or project if its node could not complete the release. A release stops
+    /// all other replicas and cannot be canceled. The check is skipped until the adoption has completed, because there
+    /// are no other replicas before that.
     async fn check_original(&self, name: &Name) -> Result<(), Failure> {
         let original = self.workload_status(name).await.and_then(|status| status.original);
         let Some(original) = original.filter(|original| original.state == AdoptionState::Adopted) else {
@@ -300,11 +301,12 @@ impl ApiState {
     /// Rejects moving a running replica to a node that cannot run it.
     async fn check_candidate(&self, name: &Name, node: &str) -> Result<(), Failure> {
         let status = self.workload_status(name).await;
-        // A data move makes the node try again, so its last error may be outdated. If not, the leader reports the
-        // reason.
+        // Skip this check for a workload with data, unless the node is unreachable. The node's last error may be
+        // outdated, because a data move makes it try again. If the error persists, the leader reports it.
         let status = status.filter(|status| status.data.as_ref().is_none_or(|data| data.is_unreachable(node)));
         let known = status.and_then(|status| status.candidates.into_iter().find(|candidate| candidate.node == node));
-        // The state machine rejects a drained node with its own hint. A move waits for a node that is fetching images.
+        // Two obstacles are not rejected here. The state machine rejects a drained node with its own hint, and a move
+        // waits for a node that is still fetching images.
         match known
             .filter(|candidate| !candidate.is_drained && !candidate.is_preparing)
             .and_then(|candidate| candidate.obstacle)

@@ -12,7 +12,7 @@ use tokio::{
 /// How long a newly accepted client has to complete its handshake and send its request.
 const REQUEST_GRACE: Duration = Duration::from_millis(200);
 
-/// The timeout for closing the gate. The ingress's clients wait for as long as the console does.
+/// How long pausing the console may take. The wait also delays the ingress's clients.
 const CLOSE_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// Controls whether the console accepts connections. It starts out open.
@@ -25,7 +25,7 @@ pub(super) struct Gate {
 }
 
 impl Gate {
-    /// Accepts the next connection once the gate is open. This is cancel safe.
+    /// Accepts the next connection, but not while the console is paused. This is cancel safe.
     pub(super) async fn accept(&self, listener: &TcpListener) -> io::Result<(TcpStream, SocketAddr)> {
         let mut is_closed = self.is_closed.subscribe();
         loop {

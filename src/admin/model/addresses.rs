@@ -94,8 +94,8 @@ impl Findings<'_> {
         Addresses { excerpt, now: self.now, addresses: all }
     }
 
-    /// All nodes of an address lead to the same program. If that program fails the clients of one node, the address is
-    /// not ok on the others either, even if they have no clients and their checks pass.
+    /// All nodes of an address forward to the same program. If that program fails requests on one node, this marks the
+    /// address as degraded on the other nodes too, even if they have no clients and their checks pass.
     fn mark_shared_failures(&self, addresses: &mut [Address]) {
         let mut failing = BTreeMap::new();
         for node in self.answers.by_node.keys() {
@@ -117,7 +117,8 @@ impl Findings<'_> {
         reports.iter().find(|report| report.address == url && report.name == of.name && report.is_link == of.is_link)
     }
 
-    /// For an address that is moving from a link to a workload, the row of whichever currently receives the requests.
+    /// Builds the row for an address that is moving from a link to a workload. It shows whichever of the two currently
+    /// receives the requests.
     fn moving(&self, link: &Definition<'_>, workload: &Definition<'_>) -> Address {
         let next = self.row(workload);
         let (mut row, note) = if self.report(workload).is_some_and(|report| !report.is_moving) {

@@ -37,7 +37,7 @@ pub struct RelayBox {
 pub struct Domain {
     /// The name of the shared failure domain, or an empty string if none was declared.
     pub name: String,
-    /// The relays.
+    /// The relays in this failure domain.
     pub hubs: Vec<RelayBox>,
 }
 

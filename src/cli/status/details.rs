@@ -29,7 +29,7 @@ pub(super) fn services(status: &Status, is_verbose: bool) -> Vec<Line> {
     if is_verbose || status.link_count > 0 {
         lines.push(("links", links_line(status)));
     }
-    // Hide links that lead to replicas, because the workloads' own lines already cover them.
+    // Hide links to replicas, because the workloads' own lines already cover them.
     let links: Vec<_> = status.links.iter().filter(|link| is_verbose || !link.id.leads_to_replica()).collect();
     let shown = if is_verbose { links.len() } else { LINKS_SHOWN };
     lines.extend(links.iter().take(shown).map(|link| ("", link_line(link, &status.node.name))));

@@ -127,7 +127,8 @@ impl Which {
 }
 
 impl AdoptionTarget {
-    /// Describes what was found, except for mounts. `on` lists the workload's nodes, starting with the original's.
+    /// Describes what was found, except for mounts. `on` lists the workload's nodes, starting with the node that runs
+    /// the containers now.
     fn lines(&self, name: &Name, containers: &ContainerSpec, on: &[String]) -> Vec<String> {
         let node = &self.host.node;
         let anchor = containers.anchor().map(|anchor| match on.get(1) {
@@ -350,7 +351,7 @@ pub(super) fn adopt(
         ))
     })?;
     if containers.anchor().is_some() {
-        // List the original's node first, because the data is there.
+        // List the node that runs the containers first, because the data is there.
         let place = draft.spec.on.iter().position(|listed| *listed == node).unwrap_or_default();
         draft.spec.on[..=place].rotate_right(1);
     }

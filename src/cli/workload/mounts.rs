@@ -152,7 +152,7 @@ pub(super) fn resolve(
     }
     let node = source_node(draft, before, has_data);
     let original = before.and_then(|before| before.status.as_ref()?.original.as_ref());
-    // On the original's node the ports are published anyway, but a workload with data may later move elsewhere.
+    // Adopted containers already publish their ports on their node, but a workload with data may later move elsewhere.
     let is_adopted = draft.original.is_some() || original.is_some_and(|original| Some(&original.node) == node.as_ref());
     if node.is_none() || is_adopted && !has_data || too_old.is_some() {
         spec.host_uses.remove(&HostUse::Ports);

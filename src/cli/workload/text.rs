@@ -71,8 +71,8 @@ pub(super) fn loopback_warning(workload: &Workload) -> Option<(String, String)> 
     ))
 }
 
-/// Returns the options while an adoption or give-back waits for the original's node. Neither can be cancelled, and the
-/// node cannot be removed before the workload.
+/// Returns the operator's options while an adoption or a release is waiting for the node of the adopted containers.
+/// Neither operation can be cancelled, and the node cannot be removed before the workload.
 pub(super) fn recovery_options(status: &WorkloadStatus) -> Option<String> {
     let original = status
         .original

@@ -23,19 +23,20 @@ pub struct Draft {
     pub spec: WorkloadSpec,
     /// A new container definition for the workload.
     pub definition_base64: Option<String>,
-    /// The running original that a new workload adopts as its first replica.
+    /// The running container or project that a new workload adopts as its first replica.
     pub original: Option<Original>,
     /// Warnings to show after the change is applied.
     pub warnings: Vec<String>,
     /// The findings about the project, with their codes. Each was also added to `warnings` as a sentence.
     pub findings: Vec<Obstacle>,
-    /// The description from which the containers were defined. It is kept until the mounts are resolved.
+    /// The inspected container or parsed project that the definition was built from. It is kept until the mounts are
+    /// resolved.
     #[doc(hidden)]
     pub described: Option<Description>,
     /// The resolved mounts, and what must be prepared for them before the draft is sent.
     #[doc(hidden)]
     pub mounts: Settled,
-    /// The references of the images that were built on this machine and are pushed.
+    /// The references of the locally built images to push.
     #[doc(hidden)]
     pub built_images: BTreeSet<String>,
     /// The services that keep their current images, although their tags may have moved.
@@ -133,8 +134,8 @@ impl Draft {
         }
     }
 
-    /// Defaults to slow failover for a workload that gains a standby. No other node takes over such a workload when its
-    /// lease expires, so a short lease would only stop it sooner. The draft's mounts must already be resolved.
+    /// Defaults to slow failover for a workload that gains a standby. Such a workload does not fail over when its lease
+    /// expires, so a short lease would only stop it sooner. The draft's mounts must already be resolved.
     #[doc(hidden)]
     pub fn settle_failover(&mut self, flags: &Flags, before: Option<&Workload>) {
         let had_standby = !self.is_declared && before.is_some_and(|before| has_standby(&before.spec));

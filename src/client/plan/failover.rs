@@ -1,5 +1,5 @@
-//! Plans turning off a workload's failover. Either the workload stays on one node, or its original is released from the
-//! cluster's control (AV-63, AV-65).
+//! Plans turning off a workload's failover. Either the workload stays on one node, or the container or project that it
+//! adopted is released from the cluster's control (AV-63, AV-65).
 
 use postroad_api::{
     Failure,
@@ -13,14 +13,14 @@ use super::{data, draft::Draft};
 /// What keeps running after failover is turned off.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Survivor<'a> {
-    /// The original is released, and the workload is removed.
+    /// The adopted container or project is released, and the workload is removed.
     Original(&'a OriginalStatus),
     /// The workload keeps one replica, on this node.
     Replica(&'a str),
 }
 
-/// Chooses what keeps running. Without `on`, prefers the owner of the data, then the original's node, and then the most
-/// preferred node that is serving.
+/// Chooses what keeps running. Without `on`, prefers the owner of the data, then the node on which the workload was
+/// adopted, and then the most preferred node that is serving.
 ///
 /// # Errors
 ///

@@ -11,7 +11,7 @@ use postroad_cluster::workload::container::original::AdoptionState;
 pub enum Goal<'a> {
     /// The workload is running as specified.
     Running,
-    /// It is running, and its original, if any, has a keeper.
+    /// The workload is running, and a keeper supervises any containers that it adopted.
     Added,
     /// It is running, and the replicas that are no longer needed have stopped.
     Moved,

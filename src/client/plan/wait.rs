@@ -243,9 +243,9 @@ fn count_from_before(before: Option<&WorkloadStatus>, status: &WorkloadStatus) -
     status.replicas.iter().filter(is_from_before).count()
 }
 
-/// Releases a workload's original, and waits until the cluster removes the workload. That happens once the original's
-/// node has released it. `report` receives each new reason for waiting. Returns whether the workload is gone, and the
-/// last response that described it.
+/// Releases the container or project that a workload adopted, and waits until the cluster removes the workload. That
+/// happens once the node has completed the release. `report` receives each new reason for waiting. Returns whether the
+/// workload is gone, and the last response that described it.
 pub fn give_back(
     client: &Client,
     workload: &Workload,

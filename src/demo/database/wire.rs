@@ -18,7 +18,7 @@ const PROTOCOL_VERSION: u32 = 3 << 16;
 const TEXT_TYPE: u32 = 25;
 /// A message's length counts its own four bytes.
 const LENGTH_BYTES: usize = 4;
-/// The maximum size of a message. The demo's messages have about a hundred bytes.
+/// The maximum size of a message. The demo's messages are about 100 bytes long.
 const BODY_BYTES_MAX: usize = 4_096;
 
 /// Reads a message: its kind and its body.
@@ -28,7 +28,7 @@ pub(super) async fn read_message(stream: &mut TcpStream) -> io::Result<(u8, Vec<
     Ok((kind, body))
 }
 
-/// Reads a length and that many bytes. A client's first message consists of only these.
+/// Reads a length-prefixed body. The startup message has no type byte, so it is read with this function alone.
 pub(super) async fn read_body(stream: &mut TcpStream) -> io::Result<Vec<u8>> {
     let length = stream.read_u32().await? as usize;
     if !(LENGTH_BYTES..=BODY_BYTES_MAX).contains(&length) {

@@ -62,7 +62,7 @@ pub(super) struct Status {
     pub(super) relays: BTreeMap<String, RelayState>,
     pub(super) relay: Option<String>,
     pub(super) reason: String,
-    /// Whether the balancer is serving and both relays are running and up, so that one of them can be killed.
+    /// Whether the balancer is serving, and both relays are running and up. Only then can a relay be killed.
     pub(super) is_ready: bool,
 }
 

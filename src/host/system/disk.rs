@@ -43,7 +43,7 @@ pub struct DataDirectory {
 pub enum DiskError {
     /// Another process holds the lock.
     InUse {
-        /// The directory.
+        /// The locked directory.
         path: PathBuf,
         /// The process that holds the lock, if it has written its PID.
         pid: Option<u32>,

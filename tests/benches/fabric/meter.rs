@@ -1,5 +1,5 @@
 //! Measures pauses in flows, and separates them from pauses of the machine. A hypervisor occasionally stops a CPU for
-//! tens of milliseconds, and that is the only reason for a real-time thread on that CPU to wake up late.
+//! tens of milliseconds. A real-time thread on each CPU detects this, because nothing else can delay its wakeup.
 
 use std::{
     process::Command,
@@ -28,7 +28,7 @@ pub(crate) struct Gaps {
     pub(crate) left_out: Vec<f64>,
 }
 
-/// Takes samples of a load's longest gap.
+/// Samples the longest stall that a load generator sees.
 pub(crate) struct Meter {
     gap_us: Arc<AtomicU64>,
     pause_us: Arc<AtomicU64>,

@@ -10,7 +10,7 @@
 //! | `http`, `https`, `h2` | Small responses over HTTP/1.1, HTTP/1.1 with TLS, and HTTP/2 with TLS |
 //! | `large` | Responses of 16 MiB |
 //! | `slow` | Memory for 200 and 2,000 clients at 20 kB/s, and the speed of a concurrent fast client |
-//! | `logged` | Like `http`, with an access log in a file; no other step has one |
+//! | `logged` | Like `http`, with access logging to a file. Logging is off in the other steps. |
 //!
 //! Results are medians over the rounds. For a replica on another node, the CPU time includes both nodes and the relay.
 

@@ -1,5 +1,5 @@
-//! Measures a hundred small sites on three nodes that are both control nodes and relays: when idle, in `plan` and
-//! `apply`, and when a host dies. Each result is compared with a small fleet, because the goals are ratios.
+//! Benchmarks idle CPU usage, `plan`, `apply` and failover with 100 small sites. Each of the three nodes is both a
+//! control node and a relay. The goals are ratios, so each result is compared with a small fleet.
 
 mod bed;
 mod processes;

@@ -130,7 +130,7 @@ impl Host {
         (replica, group)
     }
 
-    /// Makes a keeper hold an original whose containers write to these files.
+    /// Starts a keeper that supervises adopted containers, which write to these files.
     fn adopt(&mut self, node: &Runtime, files: &[&str], is_tied: bool) -> Arc<dyn FenceHandle> {
         static NUMBER: AtomicU32 = AtomicU32::new(0);
         let mut processes = Vec::new();

@@ -77,7 +77,7 @@ fn a_stop_closes_the_gate_and_then_signals_and_kills(env: &EngineEnv) {
     let is_open = || node.engine.try_run(&format!("test -d {}", gate.directory)).is_ok();
     let stubborn = node.run(&keeper, STUBBORN);
     let never_held = node.launch(Some(&keeper), STUBBORN);
-    // 37 is SIGRTMIN+3. The secret is read after the gate has closed, by a user who does not own it.
+    // 37 is SIGRTMIN+3. The secret is read after the keeper has blocked further starts, by a user who does not own it.
     let last_words = "su nobody -c \"cat /run/postroad/secrets/key\" >/shared/last; exit";
     let polite = node.launch(Some(&keeper), &format!("trap '{last_words}' 37; echo yes >/shared/ready; {IDLE}"));
     let polite = FirstProcess { stop_signal: Some("SIGRTMIN+3".to_owned()), ..polite };

@@ -149,13 +149,13 @@ impl<'a> Node<'a> {
         Ok(FirstProcess { container: container.to_owned(), pid, stop_signal: None, is_one_off: false })
     }
 
-    /// Creates and starts a container, which the keeper does not hold yet.
+    /// Creates and starts a container without registering it with the keeper.
     #[track_caller]
     pub(super) fn launch(&self, keeper: Option<&Keeper>, script: &str) -> FirstProcess {
         self.try_start(&self.create(keeper, script)).unwrap()
     }
 
-    /// Creates and starts a container, and makes the keeper hold it.
+    /// Creates and starts a container, and registers it with the keeper.
     #[track_caller]
     pub(super) fn run(&self, keeper: &Keeper, script: &str) -> FirstProcess {
         let process = self.launch(Some(keeper), script);

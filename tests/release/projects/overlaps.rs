@@ -132,7 +132,7 @@ fn original_service_is_replaced_behind_nginx_and_bad_version_gets_no_traffic() {
     });
     assert_eq!((served, shop.pid("app")), (vec!["2".to_owned()], app));
 
-    // The original's address is free, so the container gets that address when it restarts.
+    // The adopted container's address is free again, so the new container gets that address when it restarts.
     engine.run("docker restart shop-app-1");
     shop.await_page("2");
     shop.cli("workload disable shop --on ams-1 --yes").done();

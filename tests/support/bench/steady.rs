@@ -11,7 +11,7 @@ const ATTEMPTS: u32 = 4;
 /// The results of a step, and the steal time while it ran.
 #[derive(Clone, Copy, Debug)]
 pub struct Steady<T> {
-    /// The results.
+    /// What the step measured.
     pub value: T,
     /// The fraction of the machine's CPU time that the hypervisor gave to other guests.
     pub steal: f64,

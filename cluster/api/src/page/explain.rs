@@ -16,7 +16,7 @@ pub struct RankedRelay {
     pub last_resort: bool,
     /// Whether the relay shares a failure domain with the current relay.
     pub shares_domain: bool,
-    /// Whether no probe through the relay has succeeded since acknowledgements stopped.
+    /// Set if acknowledgements have stopped, and no probe through the relay has succeeded since.
     pub unheard: bool,
     /// The round-trip time of its probes, in microseconds.
     pub round_trip_us: Option<u64>,

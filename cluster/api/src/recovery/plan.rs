@@ -15,7 +15,8 @@ use crate::{
 /// The most alternatives that the plan lists. `workload restore` lists all of them.
 const ALTERNATIVES_MAX: usize = 5;
 
-/// The plan's sentences about a workload. There are none if the lost hosts had neither its data nor its only images.
+/// Describes the plan for one workload. Returns nothing if the lost hosts had neither its data nor the only copy of its
+/// images.
 #[must_use]
 pub fn describe(status: &WorkloadStatus, lost: &LostHosts, now: WallTime) -> Vec<String> {
     let name = &status.name;
@@ -34,7 +35,7 @@ pub fn describe(status: &WorkloadStatus, lost: &LostHosts, now: WallTime) -> Vec
     let points = inputs.points();
     let data = status.data.as_ref();
     let standby = data.and_then(|data| data.standby.as_deref()).filter(|standby| !lost.includes(standby));
-    // Without a leader, no report has arrived from the standby.
+    // The standby's copy may be unknown, because its report cannot arrive while there is no leader.
     let unreported = standby.filter(|standby| status.silent_hosts.iter().any(|unresponsive| unresponsive == standby));
     let Ok(point) = points.choose(&Selector::NewestGood) else {
         return vec![match unreported {
@@ -113,8 +114,8 @@ fn describe_revision(points: &RestorePoints<'_>, point: &Moment, lost: &LostHost
     }
 }
 
-/// Names the secrets that were replaced after a restore point. Its data may contain the old value, as a database does
-/// with its password.
+/// Lists the secrets that were changed after a restore point. The restored data may still expect the old value, such as
+/// a database's password.
 fn describe_secrets(points: &RestorePoints<'_>, point: &Moment, lost: &LostHosts) -> Option<String> {
     let name = &points.status.name;
     let changed = &points.status.restore_history.as_ref()?.revision(point.revision?)?.changed_secrets;

@@ -24,7 +24,7 @@ pub(super) enum Step {
     WaitForRestore,
     ListBackups(String),
     Send(Order),
-    /// Only the operator can help, for this reason.
+    /// The recovery cannot continue without the operator, for this reason.
     Blocked(String),
 }
 
@@ -83,7 +83,7 @@ impl<'a> StepInputs<'a> {
         step.unwrap_or(if status.is_wanted() { Step::Wait } else { Step::Done })
     }
 
-    /// The restore points, with the backups that the log records if the repository was not listed.
+    /// Returns the restore points. If the repository was not listed, the backups come from the log's records.
     pub(super) fn points(self) -> RestorePoints<'a> {
         let mut points = RestorePoints::of_copies(self.status);
         match self.backups {
@@ -96,7 +96,7 @@ impl<'a> StepInputs<'a> {
         points
     }
 
-    /// The standby, if it is the only host left for the data and has no disk space for restoring a backup.
+    /// Returns the standby if it is the last host that can store the data, but has no disk space to restore a backup.
     pub(super) fn full_standby(self) -> Option<&'a str> {
         let data = self.status.data.as_ref()?;
         let standby = data.promotable()?;
@@ -104,7 +104,7 @@ impl<'a> StepInputs<'a> {
         (is_full && self.lost.is_unreplaced(&data.owner)).then_some(standby)
     }
 
-    /// Returns `None` if the data is not lost.
+    /// Returns the next step in recovering the workload's data, or `None` if the data is not lost.
     fn restore_data(self) -> Option<Step> {
         let status = self.status;
         if let Some(data) = &status.data {
@@ -124,7 +124,8 @@ impl<'a> StepInputs<'a> {
         if self.lost.includes(owner) {
             return data.is_unreachable(owner) || data.loss().is_some();
         }
-        // Another owner's problem may be unrelated to the lost hosts, unless a recovery made that node the owner.
+        // The owner is not one of the lost hosts, so its data loss may be unrelated. Handle it only if an earlier
+        // recovery made this node the owner.
         let has_lost_standby = data.standby.as_ref().is_some_and(|standby| self.lost.includes(standby));
         let has_own_copy = |copy: &Moment| copy.kind == MomentKind::NewestCopy && copy.node.as_ref() == Some(owner);
         let last_restore = self.status.last_restore.as_ref().map(|last| last.id);
@@ -194,7 +195,7 @@ impl<'a> StepInputs<'a> {
         }
     }
 
-    /// Handles a workload without data whose images are in no registry, and on no surviving host.
+    /// Restores the images of a workload without data, if neither a registry nor a surviving host has them.
     fn restore_images(self) -> Option<Step> {
         let status = self.status;
         let host = status.backup.as_ref()?.host.as_ref()?;
@@ -216,7 +217,8 @@ impl<'a> StepInputs<'a> {
 
     /// Sends an order for a restore point, after switching to the revision that wrote it.
     fn with_revision(self, order: Order, point: Option<&Moment>) -> Step {
-        // A host keeps reporting its loss for a moment after a restore that an interrupted recovery started.
+        // An interrupted recovery may have just completed this restore. The host's report of lost data stays visible
+        // for a short time afterwards, so wait instead of restoring again.
         let last = self.status.last_restore.as_deref();
         let last = last.filter(|last| last.failure.is_none() && last.directory.is_none());
         if let Order::Restore { host, .. } = &order
@@ -231,8 +233,9 @@ impl<'a> StepInputs<'a> {
         }
     }
 
-    /// Handles a host that has the data, but cannot get the current revision's images. Below format level 5, every
-    /// switch happens this late. From level 5, only a revision that was still on trial is left for its predecessor.
+    /// Switches revisions if a host has the data but cannot get the current revision's images. Below format level 5,
+    /// this is the only place where a recovery switches revisions. From level 5, the switch normally happens before the
+    /// restore, and this only rolls back an unproven revision to its predecessor.
     fn switch_revision_late(self, point: &Moment) -> Option<Step> {
         let status = self.status;
         let owner = status.data.as_ref().map(|data| &data.owner);

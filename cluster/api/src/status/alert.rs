@@ -15,7 +15,7 @@ pub struct Alerts {
     pub open: Vec<AlertDetails>,
     /// Alert messages that some integration has not delivered yet, oldest first.
     pub waiting: Vec<Waiting>,
-    /// The number of alert messages that were dropped since the last message that reported such a loss.
+    /// The number of dropped alert messages that have not been reported in a later message yet.
     pub lost: u32,
     /// Problems that have no alert because too many alerts are open. Empty if the leader did not respond.
     #[serde(default)]
@@ -35,7 +35,7 @@ pub struct AlertDetails {
     pub notified: Option<WallTime>,
     /// The node that sent the notification.
     pub by: Option<String>,
-    /// Whether the problem is gone. The alert is resolved once the problem has stayed away for long enough.
+    /// Whether the problem is gone. The alert is resolved if the problem does not recur within the grace period.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_clearing: bool,
 }

@@ -28,7 +28,7 @@ pub enum BalancerState {
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct BalancerRoleStatus {
     pub name: String,
-    /// Its state.
+    /// The balancer's current state.
     pub standing: BalancerState,
     /// The log entry that last changed it.
     pub changed: Option<u64>,
@@ -93,7 +93,7 @@ pub struct PortStatus {
     /// Why the port is not listening, if it is not.
     #[serde(default)]
     pub failure: Option<String>,
-    /// Its counters.
+    /// The listener's counters.
     #[serde(flatten)]
     pub totals: Totals,
 }

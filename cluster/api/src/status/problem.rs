@@ -54,7 +54,7 @@ pub struct Problem {
     pub message: String,
     /// What to do, including the next command to run.
     pub hint: String,
-    /// Whether the problem is local to the node, so that other nodes cannot detect it.
+    /// Whether the problem is local to the node. Other nodes cannot detect a local problem.
     #[serde(default)]
     pub local: bool,
 }

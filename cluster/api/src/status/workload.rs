@@ -151,7 +151,7 @@ pub struct WorkloadStatus {
     /// releases.
     #[serde(default)]
     pub loopback: Option<bool>,
-    /// Whether the workload has a volume or directory with data, so that it can only run where that data is.
+    /// Whether the workload has a volume or directory with data. If so, it can only run where that data is.
     #[serde(default)]
     pub has_data: bool,
     /// Which nodes hold the data and its copy. Set once the workload lists a second node.
@@ -180,7 +180,7 @@ pub struct WorkloadStatus {
     #[doc(hidden)]
     #[serde(default)]
     pub last_restore: Option<Box<restore::RestoreOutcomeStatus>>,
-    /// Whether the workload cannot start until it is restored, because the only host of its data was lost.
+    /// Whether the workload cannot start until it is restored, because the only host that stored its data was lost.
     #[doc(hidden)]
     #[serde(default)]
     pub awaits_restore: bool,
@@ -237,7 +237,8 @@ impl WorkloadStatus {
         self.replicas.iter().filter(|replica| replica.obstacle.is_none())
     }
 
-    /// The nodes that could take over the only replica. With several replicas, this is the node that gets the next one.
+    /// The nodes that could take over the only replica. If the workload has several replicas, this returns the node
+    /// that would get the next replica.
     pub fn spares(&self) -> impl Iterator<Item = &str> {
         self.free()
             .filter(|candidate| !candidate.is_pending && self.data.is_none())
@@ -467,13 +468,14 @@ pub struct OriginalStatus {
     pub found: Option<OriginalState>,
     /// What needs attention, as a sentence without a final period.
     pub problem: Option<String>,
-    /// Why its node cannot take it over or hand it back now, if it cannot.
+    /// Why its node cannot adopt or release it now, if it cannot.
     #[serde(default)]
     pub obstacle: Option<String>,
 }
 
 impl OriginalStatus {
-    /// Whether the engine no longer has the original. This is harmless, because clones run in its place.
+    /// Whether the adopted container or project no longer exists in the engine. This is harmless, because clones
+    /// replace it.
     #[must_use]
     pub fn is_lost(&self) -> bool {
         self.found == Some(OriginalState::Lost)

@@ -193,7 +193,7 @@ pub enum WorkloadRestoreOrder {
     /// Deletes the held copies with these ids. If the list includes a held backup, normal retention applies to it
     /// again.
     Release { copies: Vec<String> },
-    /// Chooses the listed node that receives the data, to replace an owner that was declared off and has no new host.
+    /// Chooses which of the workload's nodes receives the data, after the owner was declared off and got no new host.
     ChooseHost { node: String },
     /// Replaces an unreachable owner with this standby, as in a promotion, but starts from a restore point instead of
     /// the standby's copy.

@@ -33,7 +33,7 @@ pub struct Link {
     pub generation: u64,
     /// The consumers. A node that is not a control node lists only itself.
     pub from: Vec<Consumer>,
-    /// Its target.
+    /// Where the link's connections are forwarded to.
     pub to: Target,
     /// How many relays receive its new connections.
     pub spread: u8,

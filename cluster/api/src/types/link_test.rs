@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 pub struct Latency {
     /// The number of messages that got a response.
     pub exchanges: u64,
-    /// The median.
+    /// The 50th percentile (median).
     pub p50_us: u64,
     /// The 99th percentile.
     pub p99_us: u64,

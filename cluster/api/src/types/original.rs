@@ -43,7 +43,7 @@ pub struct Description {
     pub stop_timeout_seconds: Option<u32>,
     /// The problems that prevent it from becoming a workload (AV-4).
     pub obstacles: Vec<Obstacle>,
-    /// How the replicas will differ from the original.
+    /// How the replicas will differ from the described container or project.
     pub warnings: Vec<Obstacle>,
 }
 

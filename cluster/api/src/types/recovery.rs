@@ -31,7 +31,7 @@ pub struct RestoreReport {
     pub compared: Vec<String>,
     /// The other nodes from before the restore. They either have not connected yet or had no newer snapshot.
     pub not_compared: Vec<String>,
-    /// The subset of `not_compared` that has not connected, so their snapshots are unknown.
+    /// The nodes in `not_compared` that have not connected yet. Their snapshots are unknown.
     #[serde(default)]
     pub not_connected: Vec<String>,
     /// The nodes whose membership relies on a key from before the restore. They receive no new secrets until the report

@@ -112,7 +112,7 @@ pub struct Filling {
 }
 
 impl Filling {
-    /// Returns whether no file has been changed, added or deleted on the host.
+    /// Returns whether the files on the host are exactly those that a command last placed there.
     #[must_use]
     pub fn is_untouched(&self) -> bool {
         self.placed.is_some() && self.placed == self.present

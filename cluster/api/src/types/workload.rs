@@ -196,7 +196,7 @@ pub struct Workload {
     pub made: WallTime,
     /// The version of its specification.
     pub changed: u64,
-    /// Its state.
+    /// The workload's runtime status.
     pub status: Option<WorkloadStatus>,
     /// The host names of its `https://` addresses.
     #[serde(default)]

@@ -77,7 +77,7 @@ impl Deliveries {
         Self(delivering.map(|integration| (*integration, Queue::default())).collect_map())
     }
 
-    /// Whether no integration delivers alert messages.
+    /// Returns `true` if there are no integrations that deliver alert messages.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()

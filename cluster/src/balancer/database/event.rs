@@ -34,12 +34,12 @@ pub enum Event {
         node: String,
         /// The node's listed address at the time of the probe.
         listed: String,
-        /// The result.
+        /// The node's response, or why the probe failed.
         outcome: Box<ProbeResult>,
         /// The state of the leader lock, if Patroni was queried.
         lock: Option<LeaderLock>,
     },
-    /// Some evidence may have become too old.
+    /// Some probe results may have expired.
     EvidenceExpired,
     /// The balancers of the cluster have seen these epochs.
     Agreed {
@@ -73,7 +73,7 @@ pub enum Effect {
     },
     /// Use this routing for new connections.
     Route {
-        /// The decision.
+        /// The new routing.
         routing: Box<Routing>,
     },
     /// Close the open write connections to all nodes but this one.
@@ -91,7 +91,7 @@ pub enum Effect {
     Reply {
         /// Identifies the request to reply to.
         reply: ReplyId,
-        /// The state.
+        /// The balancer's current view of the database nodes.
         report: Box<Report>,
     },
     /// Save this state for the next worker.
@@ -153,7 +153,7 @@ pub enum LogEvent {
     },
     /// Writes are routed to this node from now on.
     Primary {
-        /// The destination.
+        /// The new primary.
         target: Target,
         /// The routing generation.
         generation: u64,

@@ -46,7 +46,7 @@ pub enum Event {
     Answered {
         /// The number of the probe.
         probe: u64,
-        /// The result.
+        /// The node's response, or why the probe failed.
         outcome: Box<ProbeResult>,
         /// The state of the leader lock, if Patroni was queried.
         lock: Option<LeaderLock>,

@@ -25,7 +25,7 @@ pub struct Report {
 /// The status of one node.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NodeReport {
-    /// Its id.
+    /// The database node's ID.
     pub node: String,
     /// Its listed address.
     pub address: String,

@@ -40,7 +40,7 @@ impl Default for Routing {
 /// A node that takes reads.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReadTarget {
-    /// The node.
+    /// The node to send reads to.
     pub target: Target,
     /// The number of active sessions in the node's last response.
     pub active: u64,

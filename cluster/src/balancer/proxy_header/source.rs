@@ -70,7 +70,7 @@ impl TrustedSources {
         Ok(Self(networks))
     }
 
-    /// Whether no source is trusted.
+    /// Returns `true` if there are no trusted sources.
     #[must_use]
     pub const fn is_empty(&self) -> bool {
         self.0.is_empty()

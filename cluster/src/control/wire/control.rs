@@ -33,7 +33,7 @@ pub enum ControlRequest {
     },
     /// Requests a new certificate for the caller's key, which may be new.
     CertificateRenew {
-        /// The key.
+        /// The public key to certify.
         public: PublicKeyBytes,
     },
     /// Forwards a command to the leader. Control nodes may propose any command. Other nodes may only propose commands
@@ -156,7 +156,7 @@ pub enum ControlResponse {
     /// A newer snapshot, with the trace ID of the newest log entry that it reflects.
     SnapshotTraced {
         trace: TraceId,
-        /// The snapshot.
+        /// The snapshot with its signature.
         signed: Box<SignedSnapshot>,
     },
     /// The response to [`ControlRequest::Releases`].

@@ -14,7 +14,7 @@ use crate::{
 /// The node that requested a lane. The lane counts only against that node's limit, and ends when the channel closes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Admission {
-    /// The sender.
+    /// The node that sends on the lane.
     pub node: NodeId,
     pub session: u64,
     /// The sender's channel to the receiver.

@@ -3,7 +3,7 @@
 //! The dialing end runs a *round* of checks, one per second, after an input of its [`RelayAssignment`] changes or one
 //! of the assignment's timers expires. Between rounds the pair handles no events. One check has these steps:
 //!
-//! 1. `Event::CheckTimer` leads to [`Effect::Observe`].
+//! 1. `Event::CheckTimer` triggers [`Effect::Observe`].
 //! 2. `Event::Observed` updates the assignment. If a new assignment is due, [`Effect::Probe`] tests its relays first.
 //! 3. [`Effect::Rebalance`] moves each circuit that is on the wrong relay.
 //! 4. The pair opens, reuses or closes circuits to match the assignment.

@@ -98,7 +98,7 @@ pub enum Event {
     GrantVerified {
         /// The waiting request.
         waiting: u64,
-        /// The result.
+        /// The result of the check.
         grant: GrantVerification,
     },
     /// A timer fired.
@@ -126,9 +126,9 @@ pub enum Timer {
 pub enum Effect {
     /// Reply to a request.
     Reply {
-        /// The request.
+        /// Identifies the request to reply to.
         reply: ReplyId,
-        /// The response.
+        /// The response to send.
         response: NodeResponse,
     },
     /// Send a request to a node, and report its response or a timeout.
@@ -141,7 +141,7 @@ pub enum Effect {
     /// Notify a node, ignoring its response.
     Notify {
         connection: u64,
-        /// The notification.
+        /// The notification to send.
         request: RelayRequest,
     },
     /// Ping a node. Its reply arrives as an `Activity`.
@@ -181,9 +181,9 @@ pub enum Effect {
     /// Ask the switch to admit a lane, and reply with the outcome. The channel must belong to the session, and the
     /// relay must have capacity.
     SwitchLane {
-        /// The request.
+        /// Identifies the request to reply to.
         reply: ReplyId,
-        /// The requester.
+        /// The node that requested the lane.
         admission: Admission,
         /// The sender's and the receiver's tokens.
         tokens: [LaneToken; 2],

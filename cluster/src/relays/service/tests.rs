@@ -766,7 +766,7 @@ fn relay_waits_for_a_restarting_node() {
     assert_eq!(fixture.relay.gauges(), RelayGauges { sessions: 0, registrations: 0, channels: 0, waiting: 0 });
 }
 
-// A removed node, or an old identity, is disconnected by the policy that no longer has it.
+// When a new policy omits a removed node or an old identity, the relay disconnects it.
 #[test]
 fn a_removed_node_loses_its_session() {
     let mut fixture = Fixture::new();

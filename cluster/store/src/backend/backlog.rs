@@ -1,9 +1,9 @@
 //! A file that turns a full disk into a slow disk, for databases that must stay readable.
 //!
 //! Once the disk rejects a change for lack of space, that change and all later changes are kept in memory, and reads
-//! see them. They are replayed in their original order, including the syncs, so a crash leaves a state that it could
-//! also have left without the backlog. The queue acknowledges nothing and starts no other commit while there is a
-//! backlog, which limits its size to one commit.
+//! see them. They are replayed in their original order, including the syncs, so the backlog introduces no new crash
+//! states. While there is a backlog, the store's commit queue neither acknowledges a commit nor starts a new one, so
+//! the backlog never exceeds one commit.
 
 use std::{
     borrow::Cow,

@@ -408,7 +408,7 @@ impl Fixture {
 }
 
 impl Host {
-    /// Updates the host's record to match the view, and returns whether the gate is open.
+    /// Updates the host's record to match the view, and returns whether a replica may start on the host's data.
     fn keep_record(&mut self, me: NodeId) -> bool {
         let Some(DataView { added, ownership, .. }) = self.view.data.get(&shop()).cloned() else {
             return !matches!(self.data.role, Some(DataRole::Standby | DataRole::Replaced));

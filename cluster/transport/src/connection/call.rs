@@ -23,7 +23,7 @@ pub struct CallError {
     pub peer: String,
     /// The name of the request type.
     pub request: &'static str,
-    /// The cause.
+    /// Why the call failed.
     pub failure: CallFailure,
 }
 

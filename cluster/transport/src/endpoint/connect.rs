@@ -45,7 +45,7 @@ pub struct ConnectError {
     /// The address that was dialed.
     pub address: SocketAddr,
     pub protocol: Protocol,
-    /// The cause.
+    /// Why the connection attempt failed.
     pub failure: ConnectFailure,
 }
 

@@ -32,7 +32,7 @@ pub enum SeedFailure {
     TimedOut(Duration),
     /// The seed is not a control node of the cluster with the expected fingerprint. No proof was sent to it.
     Untrusted {
-        /// The reason.
+        /// Why verification failed.
         error: TrustError,
         /// The fingerprint of the authority that the seed presented, if any.
         shown: Option<Fingerprint>,

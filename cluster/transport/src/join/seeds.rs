@@ -56,7 +56,7 @@ pub struct JoinOptions {
 pub enum JoinClaim {
     /// A join token, with which a new host becomes a node.
     Token {
-        /// The token.
+        /// The token's secret.
         secret: JoinSecret,
         /// The description of the joining host.
         enrolment: Enrolment,

@@ -17,7 +17,7 @@ pub(super) struct Failure {
     end: SpliceEnd,
     /// Whether EOF has been read from the failed side.
     has_ended: bool,
-    /// Whether a write has consumed the socket's reset error, so that a read returns EOF instead.
+    /// Whether a write has consumed the socket's reset error. A read then returns EOF instead of the error.
     pub(super) is_reset: bool,
     delivery: Delivery,
 }

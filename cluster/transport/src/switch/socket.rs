@@ -34,7 +34,7 @@ impl SwitchSocket {
         Self { socket, waiters: Arc::default(), queue: DatagramQueue::default() }
     }
 
-    /// Returns the numbers of packets passed to the endpoint and of packets dropped because it did not read in time.
+    /// Returns the `(delivered, dropped)` packet counts. Packets are dropped when the endpoint falls behind.
     pub(super) fn counters(&self) -> (u64, u64) {
         self.queue.counters()
     }

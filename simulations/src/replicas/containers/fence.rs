@@ -65,7 +65,7 @@ fn outcome(outcome: Result<(), &str>) -> OutcomeFuture {
 }
 
 impl SimKeeper {
-    /// Whether this keeper holds open the gate of these lasting containers.
+    /// Whether this keeper currently allows the lasting containers that mount `lasting_gate` to start.
     pub(super) fn opens(&self, lasting_gate: &str) -> bool {
         self.is_open && self.project.as_ref().is_some_and(|project| project.lasting == lasting_gate)
     }
@@ -90,9 +90,9 @@ impl Machine {
         Some(HeldProject { running, is_stopping: keeper.is_stopping, ..keeper.project.clone()? })
     }
 
-    /// Returns why it would be unsafe for a keeper to open the gate of lasting containers now. A late start from an
-    /// earlier replica can pass through that gate. This is safe only without a lease, and only after the previous
-    /// keeper has proved that its replica is gone.
+    /// Returns why it would be unsafe for a keeper to let lasting containers start now. Opening their gate also lets a
+    /// delayed start request from an earlier replica succeed. That is safe only without a lease, and only after the
+    /// previous keeper has proved that its replica is gone.
     fn gate_misuse(&self, replica: &ReplicaId, lasting_gate: &str, is_leased: bool) -> Option<&'static str> {
         if lasting_gate.is_empty() {
             return None;
@@ -243,8 +243,8 @@ impl Handle {
             .map(ask)
     }
 
-    /// Closes the gate, and returns when the held containers will exit after their stop signal. That is `now` if there
-    /// are none.
+    /// Blocks further starts, and returns when the registered containers will exit after their stop signal. Returns
+    /// `now` if there are none.
     fn terminate(&self, now: MonotonicTime) -> MonotonicTime {
         let mut truth = self.access.engines.truth();
         let host = self.access.host;
@@ -262,7 +262,7 @@ impl Handle {
         }
     }
 
-    /// Closes the gate, kills any remaining containers, and reports the replica as gone.
+    /// Blocks further starts, kills any remaining containers, and reports the replica as gone.
     fn finish(&self, end: ReplicaEnd) {
         let Access { engines, host, .. } = &self.access;
         engines.change(|truth| {

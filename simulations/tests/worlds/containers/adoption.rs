@@ -4,7 +4,8 @@ use postroad_actors::{control::status::leader_facts, problem::ProblemAges, statu
 
 use super::*;
 
-/// A simulation in which the original is being adopted. It runs on the second host, which is not the preferred one.
+/// Starts a simulation in which a container or project is being adopted. It runs on the second host, which is not the
+/// preferred host.
 async fn adopting(
     seed: u64,
     kind: ContainerKind,
@@ -123,8 +124,8 @@ fn nothing_starts_while_original_has_no_keeper() {
     });
 }
 
-// AV-60 is covered by five tests: the original and its clone (here); a node that is no longer listed; placements and
-// status after a stop; standbys; the start.
+// Five tests cover AV-60. This one covers the adopted container and its clone. The others cover a node that is no
+// longer listed, placements and status after a stop, standbys, and the start.
 #[test]
 fn av60_stopped_original_stays_stopped_across_reboot_until_released() {
     run(|| async {

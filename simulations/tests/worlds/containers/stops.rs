@@ -69,7 +69,8 @@ fn takeover_right_after_prune_pulls_image_immediately() {
     }
 }
 
-// The keeper's proof does not cover such a container, so the lease is held until the engine has removed it.
+// The keeper cannot prove that an escaped container has stopped, so the node keeps the lease until the engine has
+// removed the container.
 #[test]
 fn no_replica_starts_while_a_container_is_outside_its_keepers_control() {
     run(|| async {

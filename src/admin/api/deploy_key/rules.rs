@@ -40,7 +40,7 @@ pub(super) fn serves_deploy(task: &Task, name: &Name, containers: &ContainerSpec
             containers.mounts.iter().any(|mount| mount.is_relative() && mount.source == *path)
                 && digests.keys().all(|name| stays_within_directory(name))
         }
-        // An image that the key deploys could write there anyway.
+        // This grants no extra access, because an image that the key deploys could write to the mount anyway.
         Task::Storage(StorageTask::Filling { workload, path } | StorageTask::Refill { workload, path, .. }) => {
             workload == name && containers.mounts.iter().any(|mount| mount.is_relative() && mount.source == *path)
         }

@@ -107,7 +107,7 @@ impl ApiState {
 
     pub(super) async fn backups_disable(&self, _: &ApiRequest) -> ApiResult {
         let (state, _) = self.state().await?;
-        // Below that level, backups are already disabled and the log would reject the action.
+        // Backups need format level 4. Below it, they are already disabled and the log would reject the action.
         if state.check_level(Level(4)).is_err() {
             return self.describe_backups(None).await;
         }
@@ -178,7 +178,7 @@ impl ApiState {
     }
 }
 
-/// Whether any workload's repository has gone missing. Its host recreates it only after backups are configured again.
+/// Whether any workload's repository has gone missing. A host recreates it only after `backups set` is run again.
 fn is_repository_missing(state: &ClusterState) -> bool {
     let mut failures = state.workloads.workloads.values().filter_map(|record| record.backups.log.failure.as_ref());
     failures.any(|failure| failure.error.cause == BackupCause::Absent)

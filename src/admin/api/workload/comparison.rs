@@ -18,7 +18,7 @@ pub(super) fn compare(stored: &[u8], wanted: &[u8]) -> Comparison {
     let mut comparison = Comparison { is_same: stored == wanted, ..Comparison::default() };
     let Some(mut old) = project(stored) else { return comparison };
     comparison.origin = take_origin(&mut old);
-    // The command reads these from the files again.
+    // Omit these from the response, because the command reads them from the Compose files again.
     comparison.origin.container_names = None;
     comparison.origin.hashes.clear();
     comparison.services = old.get("services").map(read_traits);

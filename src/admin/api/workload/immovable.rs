@@ -31,7 +31,7 @@ pub(super) fn check_drain(
     let others = if others.is_empty() { String::new() } else { format!("; {} cannot be moved either", some(others)) };
     let message = format!("{node} was not drained, because workload {name} cannot be moved: {why}{others}");
 
-    // Another node does not help if the obstacle is a fault of the data.
+    // Adding a node does not help if a problem with the data blocks the move.
     let may_add_node = status.data.is_none() || is_full;
     let on = find(state, &name).map(|(_, record)| record.spec.on.as_slice()).unwrap_or_default();
     let listed: Vec<String> = on.iter().map(|id| node_name_or_id(state, *id)).collect();

@@ -25,7 +25,7 @@ impl ApiState {
         let put = match &wanted.definition_base64 {
             None => WorkloadAction::Put { name: name.clone(), spec, changed },
             Some(text) => {
-                // Nothing decrypts this copy, so its key is not stored.
+                // A dry run never decrypts the definition, so use a throwaway key.
                 let node = self.context();
                 let key = SecretKey::generate(&*node.entropy);
                 let definition = key.seal(&node.cluster, &definition(text)?, &*node.entropy);

@@ -1,5 +1,5 @@
 //! The handler that restores a workload's data or releases held copies. It validates a request against the hosts'
-//! reports, which the log's rules cannot see.
+//! reports, because the state machine has no access to them.
 
 use std::collections::BTreeSet;
 
@@ -84,7 +84,7 @@ impl ApiState {
             }
             WorkloadRestoreOrder::Begin { source, directory } => {
                 let status = self.reported_status(name).await?;
-                // If there is no host, the log's rules reject the restore and explain what the data is waiting for.
+                // If there is no host, the state machine rejects the restore and explains what the data is waiting for.
                 if let Some(host) = record.backup_host() {
                     status.check_host_for_restore(&node_name_or_id(&state, host))?;
                 }

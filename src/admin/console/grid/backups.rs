@@ -1,4 +1,5 @@
-//! The grid of what can be restored of each workload: its last backup, its earlier copies, and a restore under way.
+//! The tables that show what can be restored for each workload: its last backup, its earlier copies, and any restore in
+//! progress.
 
 use postroad_api::status::workload::{
     WorkloadStatus,
@@ -11,7 +12,7 @@ use postroad_host::output::format::{bytes, nonzero, relative_time};
 use super::{Cell, CellStyle, Form, Grid, button_with, cell, workload::linked_name};
 use crate::{api::types::WorkloadPage, console::operate::catalog};
 
-/// Nothing if no workload has data or backups.
+/// Builds the table of backups, or returns `None` if no workload has data or backups.
 pub(in crate::console) fn backups(page: &WorkloadPage) -> Option<Grid> {
     let has_moments = |workload: &&WorkloadStatus| workload.has_data || workload.backup.is_some();
     let listed: Vec<&WorkloadStatus> = page.workloads.iter().filter(has_moments).collect();
@@ -35,12 +36,13 @@ pub(in crate::console) fn backups(page: &WorkloadPage) -> Option<Grid> {
     Some(grid)
 }
 
-/// Whether a move, a promotion or a restore of its data is under way. No other one can begin then.
+/// Whether a move, a promotion or a restore of the workload's data is in progress. Only one can run at a time.
 pub(in crate::console) fn is_data_busy(workload: &WorkloadStatus) -> bool {
     workload.restore.is_some() || workload.data.as_ref().is_some_and(|data| data.change.is_some())
 }
 
-/// The moments of one workload that its status knows: the copies, and the last backup. Only restic knows the others.
+/// Builds the table of the restore points in a workload's status: the copies and the last backup. Older backups are
+/// omitted, because only restic can list them.
 pub(in crate::console) fn restore_points(workload: &WorkloadStatus, now: WallTime) -> Grid {
     let last = workload.backup.as_ref().and_then(|backup| backup.last.as_ref());
     let backup = last.map(|last| Moment {
@@ -77,7 +79,7 @@ pub(in crate::console) fn restore_points(workload: &WorkloadStatus, now: WallTim
         .done()
 }
 
-/// When the next backup is made.
+/// Describes the last backup, and when the next backup is due.
 fn schedule(backup: Option<&BackupStatus>, now: WallTime) -> Cell {
     let Some(backup) = backup else {
         let command = cell("postroad backups set LOCATION --key-file FILE").form(&Form::Code);

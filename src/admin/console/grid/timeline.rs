@@ -50,7 +50,7 @@ pub fn gap(history: &WorkloadHistory) -> Option<Cell> {
     (!history.is_timeline_recorded).then(|| cell(note).dim())
 }
 
-/// These events of a workload, newest first.
+/// Builds the table of a workload's events, newest first.
 pub fn timeline(events: &[TimelineEvent], now: WallTime) -> Grid {
     let state = |event: &TimelineEvent| match event.state {
         EventState::InProgress => State::Busy,

@@ -40,7 +40,8 @@ pub fn summary(excerpt: &Excerpt) -> String {
     states.collect::<Vec<_>>().join(", ")
 }
 
-/// A grid for one page of a list. Its lines only appear in text, as the browser has its own heading, filters and pager.
+/// Builds the grid for one page of a list. The summary line appears only in text output, because the browser has its
+/// own heading, filters and pager.
 fn listing(title: &str, excerpt: &Excerpt, shown: usize, empty: Cell) -> Grid {
     let part = (shown < excerpt.total && shown > 0).then(|| {
         let [last, found] = [excerpt.first.saturating_add(shown), excerpt.found].map(|number| count(number as u64));
@@ -84,7 +85,8 @@ pub fn links(page: &Links) -> Grid {
     let explained = |link: &Link| Query::default().with("link", &link.name);
     let explain = |query: Query| Target::Page("/explain".to_owned(), query);
     let add = command("postroad link add NAME --from NODE=127.0.0.1:PORT --to NODE=HOST:PORT");
-    // The browser lists the causes above the table. A terminal may be too narrow for the last column.
+    // The browser lists the causes above the table. Text output gets them as separate lines, because a narrow terminal
+    // may cut off the last column.
     let causes = page.causes.iter().map(|cause| {
         let links =
             if cause.links == 1 { cause.names.clone() } else { format!("{} links ({})", cause.links, cause.names) };

@@ -162,7 +162,8 @@ fn may_run_on(status: &WorkloadStatus, node: &str) -> bool {
     status.data.as_ref().is_none_or(|data| data.owner == node)
 }
 
-/// An updated project keeps its current version, because the original's images may no longer work with its data.
+/// Returns the adopted container or project if uninstall should hand it back. A project that was updated keeps its
+/// current version instead, because the images that it was adopted with may no longer work with its data.
 fn original_to_release<'a>(workload: &Workload, status: &'a WorkloadStatus) -> Option<&'a OriginalStatus> {
     let original = status.original.as_ref()?;
     let is_outdated = is_project(workload) && is_updated(status);

@@ -47,7 +47,7 @@ impl Keeping {
     /// A guard that keeps nothing.
     pub(crate) const NOTHING: Self = Self(None);
 
-    /// Whether the supervisor has held the descriptor since an earlier worker, so that it was never closed.
+    /// Whether the supervisor has kept the descriptor open since an earlier worker used it.
     #[doc(hidden)]
     pub fn is_claimed(&self) -> bool {
         self.0.as_ref().is_some_and(|kept| kept.is_claimed)

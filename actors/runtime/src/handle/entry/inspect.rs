@@ -132,7 +132,7 @@ impl AnyActor for ActorEntry {
     }
 
     fn journal(&self, max: usize) -> Vec<JournalEntryView> {
-        // Read the gate first, so that a turn that ends between the two reads is already in the journal.
+        // Read the last turn before the journal, so that a turn that ends between the two reads is not missed.
         let last = lock(&self.gate).mailbox.last_turn();
         // Convert to JSON after releasing the lock, so that inspection does not block the actor.
         let entries = lock(&self.journal).newest(max, last);

@@ -82,7 +82,8 @@ pub struct DamageStatus {
     pub incomplete: Vec<String>,
     /// The pack files with corrupt contents.
     pub corrupt_packs: Vec<String>,
-    /// Whether the snapshots that `incomplete` does not list can be restored.
+    /// Whether the check determined which snapshots are affected. If so, all snapshots other than those in `incomplete`
+    /// can be restored.
     pub is_located: bool,
 }
 
@@ -102,7 +103,7 @@ pub struct LastBackupStatus {
     pub took_seconds: u64,
     /// A problem that did not affect the backup itself.
     pub warning: Option<String>,
-    /// Whether a clock was ahead when the backup was made, so that its age is unknown.
+    /// Whether the backup is dated in the future, because a clock was ahead. If so, its age is unknown.
     pub is_future_dated: bool,
 }
 
@@ -183,7 +184,7 @@ impl BackupStatus {
         let Some(failure) = &self.failure else { return Some(self.damage.as_ref()?.remedy(workload, false)) };
         Some(match &self.damage {
             Some(damage) if damage.needs_repair(true) => failure.remedy_with("repair", workload),
-            // A backup that the check found incomplete fails with this cause, so there is nothing else to fix first.
+            // A backup fails with `Other` if the check found it incomplete. The damage is then the only thing to fix.
             Some(damage) if failure.cause == BackupFault::Other => damage.remedy(workload, true),
             Some(_) | None => failure.remedy(workload),
         })

@@ -46,8 +46,8 @@ pub struct DataStatus {
     pub is_set_back: bool,
     /// The nodes that are not reporting, among the workload's listed nodes and the other nodes in this status.
     pub unreachable: Vec<String>,
-    /// Whether the workload cannot start, because the control plane was restored and the hosts may know of a later
-    /// owner.
+    /// Whether the workload cannot start because its owner is unconfirmed. After a restore of the control plane, the
+    /// hosts may know of a newer owner than the cluster does.
     pub is_doubted: bool,
     /// The effective settings, with defaults applied.
     pub copy_every_seconds: u64,
@@ -159,7 +159,7 @@ pub enum DataStep {
     Stopping,
     /// During a promotion, the cluster waits for the old owner's lease to expire.
     Closing,
-    /// During a promotion, the new owner records that it rejects the old owner.
+    /// During a promotion, the new owner records that it no longer accepts copies from the old owner.
     Fencing,
     /// A step that was added in a later release.
     #[default]

@@ -38,7 +38,8 @@ impl WorkloadStatus {
         let data = self.data.as_ref()?;
         let after = u64::from(data.promote_after_seconds?);
         let loss = u64::from(data.max_loss_seconds?);
-        // `--max-loss` only applies up to the time when the owner became unreachable, so add the promotion delay.
+        // `--max-loss` limits the copy's age at the time when the owner became unreachable. The copy keeps aging during
+        // the promotion delay, so add that delay.
         let silence = if data.is_unreachable(&data.owner) { after } else { 0 };
         let is_fresh = data.copy?.age_seconds <= loss + silence;
         if !is_fresh || data.is_doubted || self.why_standby_cannot_start().is_some() {
@@ -52,7 +53,7 @@ impl WorkloadStatus {
         let name = &self.name;
         let owner = &data.owner;
         if let Some(change) = &data.change {
-            // Only the voters can end a lease, so a lack of votes is the more useful explanation.
+            // The change cannot end the lease without a quorum of voters, so mention it if votes are missing.
             let lacks_votes = !self.voters.is_empty() && self.voting() < self.majority();
             let votes = format!("; only {} of the {} required relays are voting on it", self.voting(), self.majority());
             return Some(change.summary() + if lacks_votes { &votes } else { "" });

@@ -44,7 +44,8 @@ impl WorkloadStatus {
         self.kept_copies.iter().filter(|copy| copy.kind.is_held())
     }
 
-    /// When the last restore ended, if it undid a deletion. The data was intact at `good`, and missing by `found`.
+    /// Returns when the last restore ended, if that restore undid a deletion. `good` is when the data was last intact,
+    /// and `found` is when it was first seen to be missing.
     #[doc(hidden)]
     #[must_use]
     pub fn when_deletion_was_undone(&self, good: WallTime, found: WallTime) -> Option<WallTime> {
@@ -52,7 +53,7 @@ impl WorkloadStatus {
         (last.taken <= good && found < last.ended).then_some(last.ended)
     }
 
-    /// The time of the first backup that was missing data of the held backup.
+    /// Returns the time of the first backup after the held backup, which is when the data was first seen to be missing.
     #[doc(hidden)]
     #[must_use]
     pub fn when_deletion_was_found(&self, held: &HeldBackupStatus) -> WallTime {
@@ -60,7 +61,7 @@ impl WorkloadStatus {
         backups.find(|backup| backup.taken > held.taken).map_or(held.since, |backup| backup.taken.min(held.since))
     }
 
-    /// The standby, if it is reachable and the owner is not, so that a restore makes it the owner.
+    /// Returns the standby if it is reachable and the owner is not. A restore then makes the standby the owner.
     #[doc(hidden)]
     #[must_use]
     pub fn standby_for_restore(&self) -> Option<&str> {
@@ -153,8 +154,8 @@ impl WorkloadStatus {
         Some(format!("copies are paused while {standby} backs up its current copy"))
     }
 
-    /// The text to append to other advice on lost data, if a restore point may exist. A new cluster knows of no
-    /// backups, although its location may contain some.
+    /// Returns a hint to append to other advice on lost data, if a restore point may exist. Enabled backups are enough,
+    /// because a new cluster has no record of the backups that its location may already contain.
     pub(super) fn restore_advice(&self) -> String {
         if self.kept_copies.is_empty() && self.backup.is_none() {
             return String::new();
@@ -162,8 +163,8 @@ impl WorkloadStatus {
         format!("; or list the older copies and backups: postroad workload restore {}", self.name)
     }
 
-    /// The message and hint for an owner whose disk the standby found to be rolled back. The hint offers the two ways
-    /// to continue.
+    /// Returns the message and hint for when the standby has detected that the owner's disk was rolled back. The hint
+    /// offers the two ways to continue.
     pub(super) fn rollback_advice(&self) -> Option<(String, String)> {
         let data = self.data.as_ref().filter(|data| data.is_set_back)?;
         let name = &self.name;

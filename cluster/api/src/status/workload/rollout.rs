@@ -192,7 +192,8 @@ impl WorkloadStatus {
         serving.count() >= self.wanted.max(1) as usize
     }
 
-    /// Describes the open rollout, briefly enough for a table cell. It never calls the revision that serves failed.
+    /// Describes the open rollout, briefly enough for a table cell. A revision that is still serving is never described
+    /// as failed.
     #[doc(hidden)]
     #[must_use]
     pub fn rollout_note(&self) -> Option<String> {

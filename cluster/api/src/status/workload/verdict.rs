@@ -113,7 +113,7 @@ pub enum Reason {
     NoIngress { url: String },
     /// No relay would be left to carry connections from other nodes to a replica.
     NoRelay,
-    /// This node already fails to reach some relays, and the others that it reaches would not be enough.
+    /// This node already cannot reach some relays, and would reach too few after the loss.
     CutOff { node: String },
     /// A reason that was added in a later release.
     #[serde(other)]

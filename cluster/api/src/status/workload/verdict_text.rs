@@ -193,7 +193,8 @@ impl WorkloadStatus {
         }
     }
 
-    /// If there are `successors`, a shortage of nodes only applies to the replicas that they do not replace.
+    /// Joins the descriptions of the reasons. If there are `successors`, some replicas are replaced, so a shortage of
+    /// nodes is described as affecting only the rest.
     fn describe_reasons(&self, reasons: &[Reason], successors: &[String]) -> String {
         let mut sentences = Vec::new();
         for reason in reasons {

@@ -25,7 +25,7 @@ pub struct FlowPieces {
     /// The total weight of the pieces that this end has sent, and of those that the remote application has consumed.
     sent: AtomicU64,
     taken_by_peer: AtomicU64,
-    /// Whether the inbox holds any pieces, so that flows without pieces can skip the lock.
+    /// Whether the inbox holds any pieces. This lets flows without pieces skip the lock.
     has_pieces: AtomicBool,
     /// Boxed, because most flows never receive a piece.
     inbox: Mutex<Option<Box<Inbox>>>,

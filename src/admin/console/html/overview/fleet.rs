@@ -217,8 +217,8 @@ fn presence_of_replica(replica: &ReplicaStatus, has_failed: bool, now: WallTime)
     }
 }
 
-/// Whether an unreachable node ran one of several replicas. Unreached nodes may also be voters or spares, so they only
-/// count if at least that many replicas are missing.
+/// Whether an unreachable node ran one of several replicas. An unreachable node may also be a voter or a spare, so this
+/// is assumed only if at least as many replicas are missing as nodes are unreachable.
 fn has_lost_replica(workload: &WorkloadStatus, card: &NodeCard) -> bool {
     let is_unreached = workload.unreached.iter().any(|(node, _)| *node == card.name);
     let missing = (workload.wanted as usize).saturating_sub(workload.replicas.len() + workload.starting.len());

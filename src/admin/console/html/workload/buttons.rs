@@ -17,7 +17,7 @@ pub(super) fn available_operations(
     history: Option<&WorkloadHistory>,
 ) -> Vec<(&'static str, Operation)> {
     let mut offered = Vec::new();
-    // A workload whose original is being released rejects every operation.
+    // While its adopted containers are being released, a workload rejects every operation.
     if status.original.as_ref().is_some_and(|original| original.state.is_ending()) {
         return offered;
     }
@@ -71,7 +71,8 @@ const fn is_promotion(cause: DataCause) -> bool {
     matches!(cause, DataCause::Promotion | DataCause::AutomaticPromotion)
 }
 
-/// Whether the owner is lost. Promotion is rejected while the owner responds and has its data, as a move loses nothing.
+/// Whether the owner is lost. While the owner responds and has its data, a promotion is rejected, because a move does
+/// the same without losing data.
 pub(super) fn has_no_owner(data: &DataStatus) -> bool {
     data.is_unreachable(&data.owner) || data.loss().is_some() || data.is_doubted
 }
