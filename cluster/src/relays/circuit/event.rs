@@ -40,7 +40,7 @@ pub enum MoveReason {
     Draining,
     /// The relay does not carry packets of the circuit's size.
     TooSmall,
-    /// The assignment requires it.
+    /// Rebalancing or an operator moved the circuit.
     Assigned,
     /// The other end moved.
     Followed,
@@ -156,9 +156,9 @@ pub enum Event {
         /// Whether the relay is draining.
         avoided: bool,
     },
-    /// The circuit has its key: from now on moves are authenticated, and both ends may choose.
+    /// The handshake is complete. Moves are now authenticated, and either end may select the relay.
     Connected,
-    /// Time has passed.
+    /// A timer tick, with the connection's current counters.
     Tick(TransportCounters),
     /// A probe reply arrived.
     ProbeAnswered {
@@ -229,7 +229,7 @@ pub struct ChannelStatus {
     pub connected: bool,
     /// Whether it is a last resort because it is draining.
     pub avoided: bool,
-    /// The usual round trip of probes.
+    /// The typical round-trip time of probes.
     pub round_trip: Option<Duration>,
     /// How long ago the newest successful probe was sent.
     pub proven_age: Option<Duration>,

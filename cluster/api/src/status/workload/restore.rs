@@ -17,7 +17,7 @@ pub struct Moment {
     pub taken: WallTime,
     pub age_seconds: u64,
     pub kind: MomentKind,
-    /// The host of a copy.
+    /// The node that stores the copy. `None` for a backup.
     pub node: Option<String>,
     /// The full restic snapshot id of a backup.
     pub snapshot: Option<String>,
@@ -29,7 +29,7 @@ pub struct Moment {
     /// Whether another cluster wrote this backup, in which case it can only be restored by its id.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub is_foreign: bool,
-    /// Whether the standby reports that it could not keep this held copy if it became the owner now.
+    /// Whether promoting the standby now would discard this held copy, as reported by the standby.
     #[doc(hidden)]
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub is_dropped_by_promotion: bool,
@@ -52,7 +52,7 @@ pub enum MomentKind {
     EarlierCopy,
     /// Held because the next copy deleted most of the data.
     BeforeDeletion,
-    /// Held because the operator accepted an owner whose disk was rolled back.
+    /// Held because the owner's disk was rolled back, and the operator chose to continue with the older data.
     BeforeSetBack,
     /// Held because a restore replaced these files.
     BeforeRestore,
@@ -71,14 +71,14 @@ pub struct RestoreStatus {
     /// The id of the restore point.
     pub moment: String,
     pub taken: WallTime,
-    /// The host of the data.
+    /// The node that stores the data.
     pub node: String,
     /// The directory that the files are written to, if they do not replace the workload's own files.
     pub directory: Option<String>,
     pub began: WallTime,
-    /// Whether no replica may run, so that the files can be written.
+    /// Whether the restore is in its writing phase, during which no replica may run.
     pub is_writing: bool,
-    /// Whether the workload has no data, so that only the images of a backup are loaded.
+    /// Whether only the backup's images are restored, because the workload has no data.
     pub has_only_images: bool,
     /// What the restore is waiting for, as a sentence without a final period.
     pub waits_for: String,
@@ -99,7 +99,7 @@ pub struct RestoreOutcomeStatus {
     pub ended: WallTime,
     /// Whether the restore reached the writing phase, during which no replica may run.
     pub was_writing: bool,
-    /// Whether the workload had no data, so that the restore only had to load the images of a backup.
+    /// Whether only the backup's images were restored, because the workload had no data.
     pub has_only_images: bool,
     /// Why the restore was aborted, or `None` if it succeeded.
     pub failure: Option<String>,
@@ -113,7 +113,7 @@ pub struct RestoreOutcomeStatus {
 #[serde(default)]
 pub struct CleanupStatus {
     pub node: String,
-    /// Whether the host has a mix of old and restored files, so that no replica starts there.
+    /// Whether the host has a mix of old and restored files. If so, no replica starts on it.
     pub is_half_restored: bool,
     /// The host's error message from its last attempt.
     pub failure: Option<String>,
@@ -145,7 +145,7 @@ pub enum DropCause {
     Unknown,
 }
 
-/// A host of the data that may not have the disk space for a restore.
+/// A data host that may not have enough disk space for a restore.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[doc(hidden)]
 pub struct RestoreShortfall {
