@@ -5,7 +5,7 @@
 //! The archivist keeps no state across restarts, because the log still holds the task and every task can be restarted.
 //!
 //! - `view`: the instructions that the host receives, and the reports that it sends
-//! - `links`: detects symbolic links to files that are not in any copy
+//! - `links`: detects symbolic links whose targets are not included in the copies
 
 use core::time::Duration;
 

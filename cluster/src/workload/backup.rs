@@ -38,7 +38,7 @@ pub struct Backups {
     pub settings: Option<BackupSettings>,
     /// The backups of the cluster's own state.
     pub cluster: BackupLog,
-    /// This is preserved while backups are disabled.
+    /// Which snapshots this cluster treats as its own. This is preserved while backups are disabled.
     #[serde(default, with = "Since::<5>")]
     pub lineage: Lineage,
 }
@@ -158,10 +158,11 @@ pub struct MadeBackup {
     pub added_bytes: u64,
     /// A problem that did not affect the backup itself, such as a failure to remove old snapshots.
     pub warning: Option<String>,
-    /// The result of the check after the backup. The log moves this into its [`Verification`].
+    /// The result of the check after the backup. When the log entry is applied, this moves into the repository's
+    /// [`Verification`].
     #[serde(default, with = "Since::<5>")]
     pub check: Option<Box<CheckOutcome>>,
-    /// The log moves this into the workload's [`Baseline`].
+    /// A summary of the backed-up files. When the log entry is applied, this moves into the workload's [`Baseline`].
     #[serde(default, with = "Since::<5>")]
     pub contents: Option<Box<Contents>>,
 }

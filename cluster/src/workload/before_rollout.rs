@@ -27,7 +27,8 @@ pub struct CommandRun {
     /// The log entry that started the run.
     pub id: Version,
     pub node: NodeId,
-    /// The start time of the node's process. A later process cannot know whether the command has run.
+    /// The start time of the node's process. The run is tied to that process, because a restarted process cannot know
+    /// whether the command has already run.
     pub started: WallTime,
     /// Whether the run belongs to an earlier rollout, command or start of the workload.
     pub is_cancelled: bool,

@@ -59,7 +59,7 @@ pub enum Change {
     Placed(Vec<NodeId>),
     /// Tells a node to stop its replica.
     Leaving(NodeId),
-    /// Records that a node that was told to stop its replica no longer runs anything.
+    /// Records that a node has stopped its replica as ordered.
     Vacated(NodeId),
     /// Tells a node to replace its outdated replica.
     Renewed(NodeId),
@@ -76,7 +76,7 @@ pub enum Change {
     MoveBegun,
     /// Aborts the move because the destination cannot get the images or may no longer run the workload.
     MoveGivenUp,
-    /// Advances the takeover or the return of the original.
+    /// Advances the takeover or the return of an adopted container or project.
     Adoption(AdoptionStep),
     /// Replaces the voters with these relays, because most voters were removed from the cluster.
     VotersReplaced(Vec<VoterId>),
@@ -85,7 +85,8 @@ pub enum Change {
     /// Puts a running strict replica under a lease. No other node may start a replica yet.
     #[doc(hidden)]
     LeasedInPlace,
-    /// Records that the replica of `LeasedInPlace` has stopped, or can no longer outlive its lease.
+    /// Records that a replica that got its lease through `LeasedInPlace` has stopped, or can no longer outlive its
+    /// lease.
     #[doc(hidden)]
     LeaseConfirmed,
     /// A step for the workload's data. It applies only if the ownership still has this revision.
@@ -97,7 +98,7 @@ pub enum Change {
     /// Selects the node that backs up and restores the images of a workload without data.
     #[doc(hidden)]
     ImageHost(NodeId),
-    /// Ends the lease because most voters are gone. These nodes have yet to prove that they run no replica.
+    /// Ends the lease because most voters are gone. These nodes must still prove that they are not running a replica.
     #[doc(hidden)]
     LeaseGivenUp(Vec<NodeId>),
 }
@@ -122,16 +123,16 @@ pub enum DataStep {
     Committed { origin: Origin, age_seconds: u64 },
     /// Aborts the change. `reason` completes a sentence that starts with the node's name.
     GivenUp { node: NodeId, reason: String },
-    /// After a restore, records the current owner and the former owners, as reported by the hosts.
+    /// After a cluster restore, records the current owner and the former owners, as reported by the hosts.
     Resolved { owner: NodeId, since: u64, is_recorded: bool, replaced: Vec<NodeId> },
 }
 
-/// A step that the leader has planned for an adopted original.
+/// A step that the leader has planned for an adopted container or project (the *original*).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum AdoptionStep {
     /// The original can no longer run outside its node's control.
     TakenOver,
-    /// No other node holds the lease or can acquire it.
+    /// The original can be given back, because no other node holds the lease or can acquire it.
     Closed,
     /// The original is back under the operator's control, so the workload is removed.
     GivenBack,

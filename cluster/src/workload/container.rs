@@ -49,11 +49,13 @@ pub struct ContainerSpec {
     pub images: BTreeMap<String, PinnedImage>,
     /// The service that listens on the workload's port, and in which commands run.
     pub service: String,
-    /// The log entry that stored the encrypted definition of a clone or of a project. A plain image has none.
+    /// The log entry that stored the encrypted definition of a Compose project, or of a container cloned from an
+    /// adopted container. A plain image has no definition.
     pub definition: Option<Version>,
     /// The node on which the images were pinned. It may be the only node that has them.
     pub pinned_on: Option<NodeId>,
-    /// Whether the containers outlive a killed keeper, so that a debugger can attach to their first processes.
+    /// Whether the containers keep running if their keeper (the watchdog process) is killed. The keeper then does not
+    /// attach to their init processes with `ptrace`, which lets a debugger attach instead.
     pub is_untied: bool,
     /// Whether the workload's port is a port of the host, as with `--network host`.
     pub uses_host_network: bool,

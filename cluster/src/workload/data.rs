@@ -15,7 +15,8 @@ use crate::id::{NodeId, Version};
 
 pub mod custodian;
 
-/// The reason that an owner is considered to have lost its data when its standby rejects its files as outdated.
+/// The reason to report when a standby's copy is newer than the owner's files, which means that the owner's disk was
+/// rolled back. The owner is then considered to have lost its data.
 pub const SET_BACK: &str = "its disk was set back to an earlier state, and the standby's copy is newer than its files";
 
 /// A *root*: a volume or directory in which a host stores part of the data.
@@ -47,8 +48,8 @@ pub struct Ownership {
     /// The term in which `owner` became the owner.
     pub since: u64,
     pub origin: Origin,
-    /// Whether the owner has reported that it recorded `since`. From then on, a missing record means that the owner has
-    /// lost its disk.
+    /// Whether the owner has reported that it stored `since` in its on-disk ownership record. From then on, a missing
+    /// record means that the owner has lost its disk.
     pub is_recorded: bool,
     /// The node that would be promoted. It may have no copy yet.
     pub standby: Option<NodeId>,
@@ -63,9 +64,11 @@ pub struct Ownership {
     pub change: Option<OwnerChange>,
     /// The outcome of the latest change.
     pub outcome: Option<ChangeOutcome>,
-    /// Set by a restore, because the hosts may know of a more recent owner than the backup does.
+    /// Whether the owner is uncertain. A cluster restore sets this, because the hosts may know of a more recent owner
+    /// than the backup does.
     pub is_doubted: bool,
-    /// The revisions whose data was no longer in use when the owner changed, and was therefore left behind.
+    /// The revisions that need data that was left on a former owner. That data was not copied, because it was no longer
+    /// in use when the owner changed.
     pub stale_revisions: BTreeSet<u32>,
 }
 
@@ -117,9 +120,9 @@ pub enum ChangeCause {
 pub enum ChangeStep {
     /// Move: the owner sends data while the replica is running.
     Copying,
-    /// Move: the lease is closed. The owner stops the replica and sends the remaining data.
+    /// Move: no node may acquire the lease. The owner stops the replica and sends the remaining data.
     Stopping,
-    /// Promotion: the lease is closed, but some promises may not have expired yet.
+    /// Promotion: no node may acquire the lease, but some voters' promises may not have expired yet.
     Closing,
     /// Promotion: `term` has been raised. The standby must reject lower terms and report its generation.
     Fencing,
@@ -157,7 +160,7 @@ pub struct DataView {
     pub roots: Vec<DataRoot>,
     /// The program that uses the data. It determines which user owns the files.
     pub program: ProgramSpec,
-    /// The adopted original, if any. Clones use the original's host name on every owner.
+    /// The adopted container or project, if any. The containers that replace it use its host name on every owner.
     pub original: Option<Original>,
     pub copy_every: Duration,
     pub max_pause: Duration,
@@ -216,7 +219,7 @@ pub struct CopyReport {
 pub struct SendingReport {
     pub to: NodeId,
     pub for_move: Option<Version>,
-    /// Whether the remaining data of a move has stopped shrinking, which means that the replica should stop.
+    /// Whether a move's copy is waiting for the replica to stop, because the remaining data has stopped shrinking.
     pub awaits_stop: bool,
     pub total_bytes: u64,
     pub read_bytes: u64,
@@ -236,11 +239,11 @@ pub struct DataTrouble {
 pub enum TroubleKind {
     /// This host's data is missing or was replaced, so it neither starts a replica nor sends copies.
     Lost,
-    /// The receiving host already has other files at that location.
+    /// The receiving host already has unrelated files where the copy would be written.
     Occupied,
     /// A host knows a later term than the log does.
     Superseded,
-    /// The data cannot be copied safely, either at all or to that host.
+    /// The data cannot be copied safely, either to any host or to this receiver.
     Unsound,
     NoRoom,
     PauseTooShort,

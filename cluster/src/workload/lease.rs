@@ -6,7 +6,8 @@
 //!
 //! 1. The holder measures a promise from the time at which it *sent the request*.
 //! 2. A voter never shortens a promise.
-//! 3. A [`Mark`] tells a voter which of its responses were followed by a majority confirming the holder.
+//! 3. The holder sends back a voter's own timestamp (a [`Mark`]) to show that a majority confirmed the holder after
+//!    that time.
 //!
 //! | Role | Module |
 //! |---|---|
@@ -14,10 +15,10 @@
 //! | A node that requests or holds the lease | [`claimant`], which tracks the responses in [`promises`] |
 //! | The watchdog process that stops the replica in time | [`keeper`] |
 //!
-//! Only durations and marks are sent over the network. A timestamp is compared only with the clock that it came from,
-//! and that clock keeps running while the machine is suspended. Each node and voter gets the policy from its own
-//! snapshot, and messages carry only the policy's revision. `simulations lease` checks for duplicate replicas in random
-//! simulation runs.
+//! Only durations and these opaque timestamps are sent over the network. A timestamp is compared only with the clock
+//! that it came from, and that clock keeps running while the machine is suspended. Each node and voter gets the policy
+//! from its own snapshot, and messages carry only the policy's revision. `simulations lease` checks for duplicate
+//! replicas in random simulation runs.
 
 use core::time::Duration;
 use std::collections::BTreeSet;
@@ -218,7 +219,7 @@ impl LeasePolicy {
     }
 }
 
-/// A node's statement that no replica of this epoch runs or will ever run.
+/// A node's statement that the replica of this epoch has stopped or never started, and will never run again.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Ended {
     pub node: NodeId,
@@ -242,7 +243,8 @@ pub struct Ask {
     pub span: Duration,
     /// The part of the promise that the holder relies on for serving. Zero once the holder is stopping its replica.
     pub usable: Duration,
-    /// The voter's latest mark after which a majority confirmed the holder.
+    /// The latest timestamp from this voter after which a majority confirmed the holder. With it, the holder can regain
+    /// the promise of a voter that has since voted in a failed election.
     pub covered: Option<Mark>,
 }
 

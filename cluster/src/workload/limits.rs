@@ -4,7 +4,8 @@ use core::time::Duration;
 
 pub use crate::deprecated::in_workload_limits::*;
 
-/// The maximum number of workloads in a cluster. A node that runs all of them can still report on them in one message.
+/// The maximum number of workloads in a cluster. With this limit, a node that runs all of them can still report on them
+/// in one message.
 pub const WORKLOADS_MAX: usize = 500;
 
 /// The maximum number of workloads with a lease. For each of them, every spare node queries each voting relay once a
@@ -61,14 +62,15 @@ pub const CHANGING_FOR: Duration = Duration::from_secs(30);
 /// take minutes to start.
 pub const FAILING_AFTER: Duration = Duration::from_mins(5);
 
-/// If no replica is serving, a replica moves once it has failed this many times on its node and has not served for
-/// [`UNSTARTABLE_AFTER`]. A strict replica moves after the same number of failures.
+/// The number of failures on one node after which a replica moves, if no replica is serving. It must also have been out
+/// of service for [`UNSTARTABLE_AFTER`]. A strict replica moves after the same number of failures.
 pub(super) const UNSTARTABLE_FAILURES: u32 = 3;
 
-/// With the default delays, a node has made five attempts by this time.
+/// How long a repeatedly failing replica must be out of service before it moves, if no replica is serving. With the
+/// default delays, a node has made five attempts by this time.
 pub(super) const UNSTARTABLE_AFTER: Duration = Duration::from_secs(10);
 
-/// How long a node gets no replica of a program after that program failed to serve on it.
+/// How long a node is avoided for a program after that program failed to serve on it.
 pub const FAILED_FOR: Duration = Duration::from_hours(1);
 
 /// The default time for which a replica must stay healthy to prove its revision. Most bad versions fail sooner.
@@ -229,8 +231,8 @@ pub const ACCOUNT_BYTES_MAX: usize = 255;
 /// both paths.
 pub const SETTING_PATH_BYTES_MAX: usize = 1_024;
 
-/// The maximum number of services in a Compose project, and of containers in an original. One keeper watches all of
-/// them.
+/// The maximum number of services in a Compose project, and of containers in an adopted project. One keeper (the
+/// watchdog process) supervises all of them.
 pub const SERVICES_MAX: usize = 64;
 
 /// The maximum length of a service, container or project name, in bytes. Compose combines two such names into a
@@ -254,8 +256,8 @@ pub const SPARE_ROUND: Duration = Duration::from_secs(1);
 /// visible in the next.
 pub(super) const SPARE_ROUNDS_APART: usize = 3;
 
-/// If a quorum has not responded for longer than this, a spare restarts the timers of all absent nodes, because a node
-/// may have returned in the meantime.
+/// The longest gap between two responses from a majority of the voters. After a longer gap, a spare restarts the timers
+/// of all absent nodes, because a node may have returned in the meantime.
 pub(super) const SPARE_ROUNDS_GAP: Duration = Duration::from_secs(5);
 
 /// The number of additional nodes that are tried when spares fail to prepare. It keeps an entire fleet from pulling a
@@ -279,25 +281,25 @@ pub const LINKS_OF_ONE_MAX: usize = 32;
 /// policy lists these pairs.
 pub const LINKED_PAIRS_MAX: usize = 40_000;
 
-/// The number of a workload's hosts, and of the nodes that pinned its images, that serve the images to other hosts.
-/// Each has a circuit to every host.
+/// The maximum number of a workload's hosts that serve its images to the other hosts. The same limit applies separately
+/// to the nodes that pinned the images. Each such source has a circuit to every host.
 pub const IMAGE_SOURCES_MAX: usize = 3;
 
 /// The lower limits of format level 1. Control nodes of release 0.1.0 apply the same log, and reject larger values.
 pub mod level_1 {
-    /// Workloads of a cluster.
+    /// The maximum number of workloads in a cluster.
     pub const WORKLOADS_MAX: usize = 100;
-    /// Replicas of one workload.
+    /// The maximum number of replicas of one workload.
     pub const REPLICAS_MAX: u32 = 32;
-    /// Replicas of all workloads without a lease.
+    /// The maximum total number of replicas without a lease.
     pub const REPLICAS_OF_ALL_MAX: u32 = 200;
-    /// Nodes that a workload can list.
+    /// The maximum number of nodes that a workload can list.
     pub const NODES_MAX: usize = 64;
-    /// The command and the environment.
+    /// The maximum size of a workload's command and environment, in bytes.
     pub const SPEC_BYTES_MAX: usize = 8 << 10;
-    /// Words, names of variables and their values together.
+    /// The maximum combined number of command words, variable names and variable values.
     pub const SPEC_TEXTS_MAX: usize = 128;
-    /// HTTP addresses of one workload on one node.
+    /// The maximum number of HTTP addresses of one workload on one node.
     pub const HTTP_ADDRESSES_MAX: usize = 8;
 }
 
@@ -336,13 +338,13 @@ pub const VOTERS_WAIT: Duration = Duration::from_secs(1);
 #[doc(hidden)]
 pub const SERVICE_STATE_BYTES_MAX: usize = 160;
 
-/// The default interval between copies of a workload's data. Each copy pauses the replica, and a promotion loses up to
-/// this much time of writes.
+/// The default interval between copies of a workload's data. Each copy pauses the replica, and a promotion loses the
+/// writes from up to one interval.
 #[doc(hidden)]
 pub const COPY_EVERY_SECONDS: u32 = 300;
 
-/// The default limit on how long a copy may pause a replica. Requests wait for that long without failing, and so do
-/// health checks.
+/// The default limit on how long a copy may pause a replica. Requests and health checks can wait that long without
+/// failing.
 #[doc(hidden)]
 pub const MAX_PAUSE_MS: u32 = 1_000;
 
@@ -404,7 +406,8 @@ pub const EARLIER_SECONDS: [u32; 2] = [3_600, 86_400];
 #[doc(hidden)]
 pub const EARLIER_AGES_MAX: usize = 4;
 
-/// The maximum number of held copies that one command releases. This is as many as four hosts can have.
+/// The maximum number of held copies (copies that are kept until the operator releases them) that one command releases.
+/// This is as many as four hosts can have.
 #[doc(hidden)]
 pub const RELEASED_MAX: usize = 32;
 

@@ -137,7 +137,8 @@ impl WorkloadRecord {
         self.ownership.as_ref().is_none_or(|ownership| ownership.owner == node)
     }
 
-    /// Whether no replica may run, because the data is changing owners, or a restore is writing it or is pending.
+    /// Whether replicas are blocked from running, because the data is changing owners, is being restored, or is waiting
+    /// for a restore.
     pub(super) fn is_closed(&self) -> bool {
         self.ownership.as_ref().is_some_and(|ownership| ownership.is_closed())
             || self.restores.current.as_ref().is_some_and(|restore| restore.is_writing)
@@ -158,8 +159,8 @@ impl WorkloadRecord {
             && self.ownership.as_deref().is_some_and(|ownership| ownership.owner != node && is_free(ownership))
     }
 
-    /// The nodes that have the data or may receive it. After a restore, the lease may list an owner that is not in the
-    /// backup.
+    /// The nodes that have the data or may receive it. This includes the lease's candidates, because after a cluster
+    /// restore the lease may list an owner that the backup does not know.
     pub(super) fn data_nodes(&self) -> BTreeSet<NodeId> {
         let Some(ownership) = &self.ownership else { return BTreeSet::new() };
         ownership.nodes().chain(self.spec.on.iter().chain(&self.lease.candidates).copied()).collect_set()
@@ -213,7 +214,8 @@ impl Ownership {
         self.change.is_some_and(|change| change.step != ChangeStep::Copying)
     }
 
-    /// Whether this node is the owner, and nothing that needs a lease is in progress.
+    /// Whether this node is the owner, and the ownership is neither changing nor uncertain. Both of those cases need a
+    /// lease.
     pub(super) fn is_settled_on(&self, node: NodeId) -> bool {
         self.owner == node && self.change.is_none() && !self.is_doubted
     }

@@ -63,7 +63,7 @@ pub enum Phase {
     Waiting,
     /// The node writes the epoch and the version of the next replica to disk.
     Writing {
-        /// The replica.
+        /// The epoch of the next replica.
         epoch: Epoch,
         /// Log index of the program that the replica will run.
         version: Version,
@@ -72,12 +72,12 @@ pub enum Phase {
     Running(Running),
     /// The replica receives no new connections, and will stop soon.
     Draining {
-        /// The replica.
+        /// The epoch of the draining replica.
         epoch: Epoch,
     },
     /// The replica was told to stop.
     Ending {
-        /// The replica.
+        /// The epoch of the stopping replica.
         epoch: Epoch,
     },
 }
@@ -113,14 +113,14 @@ pub enum Event {
     },
     /// The health checker has reported a result.
     Checked {
-        /// The replica.
+        /// The epoch of the replica that was checked.
         epoch: Epoch,
         /// Whether the replica may receive connections.
         accepts: bool,
     },
     /// A replica has stopped completely.
     Gone {
-        /// The replica.
+        /// The epoch of the replica that stopped.
         epoch: Epoch,
     },
     /// The version whose containers the host can start now, if any.
@@ -150,7 +150,7 @@ pub enum Effect {
     /// Start the replica.
     Start {
         epoch: Epoch,
-        /// What it runs.
+        /// The program and settings that the replica runs with.
         #[serde(rename = "copy")]
         replica: Box<ReplicaView>,
     },
@@ -318,7 +318,8 @@ impl Placement {
         if running.epoch == epoch && running.serves != serves {
             running.serves = serves;
             effects.push(Effect::Report);
-            // An outdated replica may have been waiting for the other slot, and now has nothing to wait for.
+            // An outdated replica may have been waiting for the other slot to become free. If it has stopped serving,
+            // it can be replaced without waiting.
             if self.former.is_some() {
                 self.follow(effects);
             }
@@ -401,7 +402,8 @@ impl Behavior for Placement {
             Event::Written { epoch } => self.written(turn.now, epoch, effects),
             Event::Found { epoch, version } => {
                 self.last = self.last.max(epoch);
-                // The replica is assumed to have served until now, unless another one may have.
+                // Assume that the replica was serving, unless the other slot also has a replica, which may have been
+                // serving instead.
                 self.run(turn.now, epoch, version, self.former.is_none(), effects);
                 self.follow(effects);
             }

@@ -196,8 +196,8 @@ impl Planner {
         planner
     }
 
-    /// The node that would get a replica if another node were lost, according to the current reports. As a last resort,
-    /// this is a node that is stopping a replica.
+    /// The node that would get a replica if another node were lost, according to the current reports. If no other node
+    /// is available, this may be a node that is still stopping a replica.
     #[must_use]
     pub fn next_node(&self, name: &Name) -> Option<NodeId> {
         node_choice::next_node(Facts::find(self, MonotonicTime::ZERO, name)?)
@@ -210,7 +210,8 @@ impl Planner {
         only_node::settled_node(self, record)
     }
 
-    /// Whether the relays that are currently reporting could give a lease a majority without the control nodes.
+    /// Whether a new lease could get a majority of its voters from relays that are currently reporting and do not share
+    /// a host with a control node.
     #[doc(hidden)]
     #[must_use]
     pub fn could_vote_without_control(&self) -> bool {

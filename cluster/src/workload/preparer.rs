@@ -1,5 +1,5 @@
-//! Keeps a host ready to start containers: its engine responds, it has the images, and its originals are in the ordered
-//! state.
+//! Keeps a host ready to start containers. It checks that the engine responds, pulls the images, and carries out the
+//! leader's orders for adopted containers and projects (the *originals*).
 //!
 //! Any result can become stale, because people prune images, restart engines and start containers manually. Every job
 //! therefore runs periodically, and an error only delays the job (AV-5, AV-29, AV-33).
@@ -59,7 +59,8 @@ const PULLS_MAX: usize = 2;
 pub struct Preparer {
     pub duties: Duties,
     pub findings: Findings,
-    /// The jobs that the duties require. Empty until the first snapshot, so that nothing is cleaned up blindly.
+    /// The jobs that the duties require. Empty until the first snapshot, because a cleanup before then would not know
+    /// what is still needed.
     pub schedule: Vec<Scheduled>,
     /// The running jobs, each with whether it may pull. Some may no longer be scheduled.
     pub under_way: Vec<(Job, bool)>,
@@ -191,8 +192,9 @@ impl Preparer {
 
     fn on_engine_change(&mut self, now: MonotonicTime) {
         self.expedite(now, |job| matches!(job, Job::Engine | Job::Original { .. }));
-        // Someone may have stopped the container that holds the volumes. A holder that fails to start triggers this
-        // event itself, so it waits for its normal retry.
+        // Someone may have stopped the placeholder container that protects the volumes from pruning, so check it now.
+        // Skip this if that container failed to start, because the failure itself triggers this event and would bypass
+        // the retry backoff.
         let has_failed =
             self.schedule.iter().any(|scheduled| scheduled.job == Job::HoldVolumes && scheduled.errors > 0);
         if !has_failed {
@@ -256,7 +258,8 @@ impl Preparer {
         match &scheduled.job {
             Job::Engine => true,
             Job::CleanUp | Job::HoldVolumes => has_engine,
-            // A cleanup that started before this image was needed would remove it.
+            // Do not pull during a cleanup. If the cleanup started before this image was needed, it would remove the
+            // image.
             Job::Revision { .. } if scheduled.must_pull => {
                 has_engine && alike < PULLS_MAX && self.under_way.iter().all(|(job, _)| *job != Job::CleanUp)
             }
@@ -270,7 +273,7 @@ impl Preparer {
     fn may_maintain(&self, workload: &Name, order: Option<OriginalOrder>) -> bool {
         let Findings { preparations, originals, .. } = &self.findings;
         if order == Some(OriginalOrder::TakeOver) {
-            // The original keeps its restart policy until this host could replace it.
+            // A takeover turns off the original's restart policy, so wait until this host could start a replacement.
             let revisions = || preparations.get(workload).into_iter().flat_map(|report| report.revisions.values());
             let is_ready = revisions().next().is_some() && revisions().all(|prepared| *prepared == Prepared::Ready);
             return is_ready && self.findings.has_engine();
@@ -312,7 +315,8 @@ impl Behavior for Preparer {
             Event::ReplicaChanged { workload } if self.duties.workloads.contains_key(&workload) => {
                 self.expedite(now, |job| job.workload() == Some(&workload));
             }
-            // The replica of a removed workload kept its images and its seal in use, and they may be unused now.
+            // This replica belongs to a removed workload. Its images, and the seal (a frozen cgroup) that blocked its
+            // original from starting, may be unused now.
             Event::ReplicaChanged { .. } => self.expedite(now, |job| *job == Job::CleanUp),
             Event::Ended { job, outcome } => self.ended(now, &job, outcome),
             Event::Timer => self.wakes_at = None,

@@ -1,4 +1,4 @@
-//! Workloads as the cluster has agreed on them: what runs, which nodes may run it, and which relays vote on that.
+//! The replicated state of workloads: what runs, which nodes may run it, and which relays vote on its lease.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -18,7 +18,7 @@ use crate::id::{Name, NodeId, Version};
 
 mod revisions;
 
-/// The agreed state of all workloads.
+/// The replicated state of all workloads.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(remote = "Self")]
 pub struct WorkloadRecords {
@@ -27,18 +27,18 @@ pub struct WorkloadRecords {
     pub drained: BTreeSet<NodeId>,
     #[serde(default)]
     pub secrets: SecretRecords,
-    /// The definitions of clones and Compose projects, by the log entry that stored each. They hold passwords, so they
-    /// are encrypted and passed on as secrets are.
+    /// The definitions of Compose projects and of containers cloned from adopted containers, keyed by the log entry
+    /// that stored each. They may contain passwords, so they are encrypted and distributed in the same way as secrets.
     #[serde(default)]
     pub definitions: BTreeMap<Version, Sealed>,
     #[doc(hidden)]
     #[serde(default, with = "Since::<4>")]
     pub backups: super::backup::Backups,
-    /// Where the data of removed workloads has stayed.
+    /// The location of each removed workload's data.
     #[doc(hidden)]
     #[serde(default, with = "Since::<4>")]
     pub last_owners: BTreeMap<Name, super::data::LastOwner>,
-    /// The voters of leases whose hosts an operator has declared off.
+    /// The lease voters whose hosts an operator has marked as lost (`--off`).
     #[doc(hidden)]
     #[serde(default, with = "Since::<4>")]
     pub switched_off: BTreeSet<NodeId>,
@@ -48,12 +48,12 @@ pub struct WorkloadRecords {
 }
 
 impl WorkloadRecords {
-    /// Everything that is encrypted: each version of each secret, and the definitions.
+    /// All encrypted secret versions and definitions.
     pub fn sealed(&self) -> impl Iterator<Item = &Sealed> {
         self.secrets.versions().map(|version| &version.sealed).chain(self.definitions.values())
     }
 
-    /// What backups need and is encrypted. It does not count towards the limits of secrets.
+    /// The encrypted credentials and passwords that backups need. They do not count toward the limits for secrets.
     pub(crate) fn sealed_for_backups(&self) -> impl Iterator<Item = &Sealed> {
         let shared =
             self.backups.settings.iter().flat_map(|settings| [&settings.target.variables, &settings.target.key]);
@@ -65,31 +65,33 @@ impl WorkloadRecords {
 #[serde(remote = "Self")]
 pub struct WorkloadRecord {
     pub spec: WorkloadSpec,
-    /// When it was added.
+    /// When the workload was added.
     pub made: WallTime,
-    /// The entry that added it.
+    /// The log entry that added the workload.
     pub added: Version,
     /// Log index of the last command that set the specification, even to the same value.
     pub changed: Version,
-    /// Log index of the last update, rollback or restart. A replica with a lease that is older is replaced.
+    /// Log index of the last update, rollback or restart. If the workload has a lease, a replica with a lower version
+    /// is replaced.
     #[serde(rename = "copy_version")]
     pub replica_version: Version,
     /// Log index of the last removal of the port or of a consumer. Connections opened before it are closed.
     pub links_version: Version,
     /// The lease's candidates and voters, and whether a replica should run.
     pub lease: LeasePolicy,
-    /// The voters before the last change of voters, from which the present ones differ by at most one.
+    /// The voters before the last voter change. They differ from the current voters by at most one.
     pub former_voters: BTreeSet<VoterId>,
-    /// Set once the leader has proved that no replica runs.
+    /// Set once the leader has proven that all replicas have stopped.
     pub stopped: Option<Stopped>,
-    /// The nodes that run a replica, where there are several.
+    /// The nodes on which the leader has placed a replica. Empty if the workload has a lease.
     pub placements: BTreeMap<NodeId, PlacementRecord>,
     #[serde(default)]
     pub history: History,
     /// Log index of the last order to reload.
     #[serde(default)]
     pub reloaded: Version,
-    /// The nodes that get the images of a workload without a lease beforehand. With a lease, the candidates do.
+    /// The nodes that pull the images of a workload without a lease in advance. With a lease, the candidates do that
+    /// instead.
     #[serde(default)]
     pub standbys: Vec<NodeId>,
     /// The node to which the only replica moves once that node has the images.
@@ -97,7 +99,7 @@ pub struct WorkloadRecord {
     pub moves_to: Option<NodeId>,
     #[serde(default)]
     pub adoption: Option<Adoption>,
-    /// The nodes that replace a lost replica without a lease while no leader could.
+    /// The nodes that replace a lost replica while there is no leader. Only a workload without a lease has spares.
     #[doc(hidden)]
     #[serde(default, with = "Since::<3>")]
     pub spares: Spares,
@@ -119,8 +121,8 @@ pub struct WorkloadRecord {
     #[doc(hidden)]
     #[serde(default, with = "Since::<4>")]
     pub predecessor: Option<Version>,
-    /// Set if it was added at format level 4 or later. The containers of an earlier workload may count on connections
-    /// from 127.0.0.1.
+    /// Whether the workload was added at format level 4 or later. The containers of an older workload may rely on
+    /// connections coming from 127.0.0.1, so they keep that default.
     #[doc(hidden)]
     #[serde(default, with = "Since::<4>")]
     pub avoids_loopback_by_default: bool,
@@ -129,22 +131,22 @@ pub struct WorkloadRecord {
 /// A node that runs one of several replicas.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PlacementRecord {
-    /// Log index of the program that this node has to run. A replica with an older one is replaced.
+    /// Log index of the program that this node has to run. A replica with a lower version is replaced.
     #[serde(rename = "copy_version")]
     pub replica_version: Version,
-    /// Whether the node is to stop its replica. It is forgotten once nothing runs there.
+    /// Whether the node must stop its replica. The placement is removed once the replica is proven to have stopped.
     pub is_leaving: bool,
     /// The number of the revision with which its replica starts; 0 while the workload has no history.
     #[serde(default, with = "Since::<2>")]
     pub revision: u32,
 }
 
-/// The proof that no replica of a workload runs.
+/// The record of a confirmed stop of all of a workload's replicas.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Stopped {
     /// When the stop was confirmed.
     pub at: WallTime,
-    /// The node that ran it last.
+    /// The node that last ran the replica.
     pub last: Option<NodeId>,
 }
 
@@ -162,27 +164,27 @@ impl WorkloadRecord {
         !self.lease.voters.is_empty()
     }
 
-    /// The node whose replica got its lease while it was running, and may still outlast that lease. No other node may
-    /// start a replica meanwhile.
+    /// Returns the node whose running replica got a lease that the node has not confirmed yet. That replica may still
+    /// outlive the lease, so no other node may start a replica in the meantime.
     #[doc(hidden)]
     #[must_use]
     pub fn unconfirmed(&self) -> Option<NodeId> {
         if self.has_lease() { self.unleased } else { None }
     }
 
-    /// Who decides now where its replicas run. After a change of mode, this lags behind what the mode asks for.
+    /// How the workload is currently scheduled. After a change of mode, this lags behind what the new mode requires.
     #[doc(hidden)]
     #[must_use]
     pub fn scheduling(&self) -> Scheduling {
         if self.has_lease() { Scheduling::Lease } else { Scheduling::Placements }
     }
 
-    /// The scheduling that its mode asks for.
+    /// The scheduling that the workload's mode requires.
     pub(crate) const fn wanted_scheduling(&self) -> Scheduling {
         self.spec.policy.mode().scheduling()
     }
 
-    /// Whether its mode was changed, and it has yet to get or lose its lease.
+    /// Whether the workload's mode has changed, and its lease has not been added or removed yet.
     pub(crate) fn is_switching_scheduling(&self) -> bool {
         self.scheduling() != self.wanted_scheduling()
     }
@@ -199,13 +201,14 @@ impl WorkloadRecord {
         self.spec.program.workload_kind().needs_preparation()
     }
 
-    /// Its adoption, while the original is being taken over or given back. Nothing else changes meanwhile (AV-62).
+    /// Returns the adoption while the adopted container or project is being taken over or given back. The workload
+    /// cannot be changed during that time (AV-62).
     #[must_use]
     pub fn adoption_under_way(&self) -> Option<&Adoption> {
         self.adoption.as_ref().filter(|adoption| adoption.state != AdoptionState::Adopted)
     }
 
-    /// The nodes to which connections may lead.
+    /// The nodes that may run a replica, and may therefore receive connections.
     pub fn targets(&self) -> impl Iterator<Item = NodeId> {
         let spares = self.spares.nodes.iter().map(|spare| &spare.node);
         self.lease.candidates.iter().chain(self.placements.keys()).chain(spares).copied()
@@ -215,7 +218,8 @@ impl WorkloadRecord {
         self.spares.nodes.iter().find(|spare| spare.node == node)
     }
 
-    /// A node's placement. A spare counts as one that is leaving: it is not told to run a replica, and may have one.
+    /// Returns a node's placement. A spare is treated as a leaving placement, because it has not been told to run a
+    /// replica but may be running one.
     pub(crate) fn placement_on(&self, node: NodeId) -> Option<PlacementRecord> {
         let of_spare = |spare: &SpareRecord| PlacementRecord {
             replica_version: spare.version,

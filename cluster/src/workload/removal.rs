@@ -1,5 +1,5 @@
-//! Updates workloads when nodes are permanently lost: after a forced removal, a host that is declared off or was
-//! reinstalled, or a cluster restore.
+//! Updates workloads when nodes are permanently lost: after a forced removal, after a host is marked as lost (`--off`)
+//! or reinstalled, or after a cluster restore.
 
 use std::collections::BTreeSet;
 
@@ -60,7 +60,7 @@ fn disallow(record: &mut WorkloadRecord, name: &Name, node: NodeId) -> SideEffec
         policy.failback_delay_seconds = None;
     }
     if left == 0 {
-        // An empty list would allow every node, which the operator did not ask for.
+        // Stop the workload, because an empty list would let it run on any node, which the operator did not ask for.
         record.lease.wanted = Wanted::Stopped;
         record.history.is_restart_queued = false;
         record.moves_to = None;
@@ -73,22 +73,24 @@ fn disallow(record: &mut WorkloadRecord, name: &Name, node: NodeId) -> SideEffec
     }
     policy.replicas = left;
     policy.max_unavailable = policy.max_unavailable.min(left);
-    // The replicas already ran concurrently, so the last replica needs no lease.
+    // If only one replica is left, use available mode. The replicas were already allowed to run concurrently, so the
+    // last replica does not need a lease.
     (policy.available_mode, policy.max_surge) = if left == 1 { (true, 0) } else { (false, policy.max_surge.min(left)) };
     SideEffect::minor(format!("workload {name} has one node less to run on, and its replicas are reduced to {left}"))
 }
 
-/// The hosts that an operator has declared off.
+/// The hosts that an operator has marked as lost (`--off`).
 pub(crate) struct SwitchedOff {
     /// The hosts' former node IDs, which are revoked.
     pub(crate) numbers: BTreeSet<NodeId>,
-    /// The nodes that have replaced them, and that have none of their data.
+    /// The nodes that have replaced the lost hosts. Their disks have none of the lost hosts' data.
     pub(crate) successors: BTreeSet<NodeId>,
-    /// Whether another node was just removed by force. That node may still be running on promises from these hosts.
+    /// Whether another node was just removed by force. That node may still be running a replica on lease promises that
+    /// these hosts gave it.
     pub(crate) follows_removal: bool,
 }
 
-/// Removes the replicas of hosts that are off, without requiring proof that they have stopped.
+/// Removes the replicas on hosts that were marked as lost, without requiring proof that they have stopped.
 pub(crate) fn forget_switched_off(records: &mut WorkloadRecords, entry: Entry, hosts: &SwitchedOff) {
     let mut voters = BTreeSet::new();
     for record in records.workloads.values_mut() {
@@ -166,15 +168,16 @@ pub(crate) fn raise_epochs_of(records: &mut WorkloadRecords, entry: Entry, node:
     }
 }
 
-/// Adopts a lease that is newer than the restored backup, and returns whether that changed anything. `is_held` means
-/// that [`hold_lease`] has stopped the workload.
+/// After a cluster restore, adopts a lease that is newer than the backup's lease, and returns whether that changed
+/// anything. `is_held` means that [`hold_lease`] has stopped the workload.
 pub(crate) fn adopt_lease(record: &mut WorkloadRecord, entry: Entry, newer: &LeasePolicy, is_held: bool) -> bool {
     let lease = &mut record.lease;
     if newer.revision > lease.revision {
         // The lease keeps its revision, so the nodes that have it see no change, and the replica keeps running.
         lease.clone_from(newer);
     } else if newer.voters_version > lease.voters_version {
-        // The restored cluster has already changed the lease, but not its voters.
+        // The restored cluster has already changed the lease, but the reported lease has a newer voter set, so adopt
+        // only its voters.
         lease.revision = entry.version.0;
         lease.voters_version = newer.voters_version;
         lease.voters.clone_from(&newer.voters);
@@ -191,8 +194,9 @@ pub(crate) fn adopt_lease(record: &mut WorkloadRecord, entry: Entry, newer: &Lea
     true
 }
 
-/// Stops a restored workload if one of its voters had no record of it at the later version `at`, and returns whether it
-/// was stopped. This means that the workload was removed after the backup, or that its voters changed.
+/// After a cluster restore, stops a workload whose lease is outdated, and returns whether it was stopped. `voter` had
+/// no record of the workload at the later version `at`. If the backup lists it as a voter, the workload was therefore
+/// removed after the backup, or its voters changed.
 ///
 /// The revision is left unchanged, so that the newer lease replaces this lease when a node reports it.
 pub(crate) fn hold_lease(record: &mut WorkloadRecord, voter: NodeId, at: Version) -> bool {

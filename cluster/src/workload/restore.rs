@@ -1,8 +1,8 @@
 //! Restores a workload's data from a restore point, which is a copy on one of its hosts or a backup.
 //!
-//! The host that holds the data first fetches and verifies the restore point while the workload is running. The leader
-//! then stops the workload, and the host writes the restore point over its files. The replaced files are kept as a held
-//! copy.
+//! The host that stores the data first fetches and verifies the restore point while the workload is running. The leader
+//! then stops the workload, and the host writes the restore point over its files. The replaced files become a *held*
+//! copy, which is kept until the operator releases it.
 //!
 //! If the workload has no data, one host loads the images from a backup, and nothing is stopped.
 
@@ -22,8 +22,9 @@ pub struct Restores {
     pub outcome: Option<RestoreOutcome>,
     /// The held copies that the operator most recently released, each with its host.
     pub released: BTreeSet<(NodeId, WallTime)>,
-    /// Whether the only host of the data was lost, so that the workload must not start until it is restored. Data with
-    /// an owner does not need this flag, because the new host detects that it has no record.
+    /// Whether the workload must not start until it is restored, because the only host with its data was lost.
+    /// Replicated data does not need this flag, because the owner's new host detects that its ownership record is
+    /// missing.
     #[serde(default)]
     pub is_awaited: bool,
 }
@@ -38,7 +39,7 @@ pub struct Restore {
     /// The workload's roots when the restore started. Changing them aborts the restore.
     pub roots: Vec<DataRoot>,
     pub order: RestoreOrder,
-    /// Whether the workload is stopped, so that its files can be written.
+    /// Whether the restore has reached the writing phase, during which the workload is stopped.
     pub is_writing: bool,
 }
 

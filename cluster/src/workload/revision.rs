@@ -94,9 +94,9 @@ pub struct Revision {
 }
 
 impl Revision {
-    /// The host port on which only the replica may listen. `None` if the replica may be a placeholder for a separate
-    /// server on the same host, which is the case if its check is `/bin/true` or its revision is from a release that
-    /// allowed this.
+    /// The host port on which only the replica may listen. Returns `None` if the replica may be just a placeholder for
+    /// a server that runs separately on the same host. That is assumed if its check is `/bin/true`, or if its revision
+    /// is from a release that allowed such placeholders.
     pub(super) fn own_port(&self) -> Option<u16> {
         let Template { program, port, check, .. } = &self.template;
         let command = check.as_ref().and_then(|check| check.command.as_ref()?.first());
@@ -188,13 +188,13 @@ impl History {
         self.held.is_some() || self.rollout().is_some_and(|rollout| rollout.state.is_under_way() && replaces(rollout))
     }
 
-    /// Whether the current revision has yet to be proven, so that it must not replace more than one replica.
+    /// Whether the current revision has yet to be proven. Until it is, it must not replace more than one replica.
     #[must_use]
     pub fn awaits_proof(&self) -> bool {
         !self.revisions.is_empty() && !self.is_proven(self.current)
     }
 
-    /// Whether a revision was abandoned without being proven, so that a replica running it is not worth keeping.
+    /// Whether a revision was abandoned without being proven. A replica that runs such a revision is not worth keeping.
     #[must_use]
     pub fn is_abandoned(&self, number: u32) -> bool {
         let has_failed = |rollout: &Rollout| rollout.revision == number && rollout.state == RolloutState::Failed;

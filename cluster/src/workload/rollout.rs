@@ -88,8 +88,9 @@ impl RolloutState {
     }
 }
 
-/// The progress of a rolling restart of replicas without a lease. The program's files may have changed, and the old
-/// files cannot be restored, so after a failure only the replicas that still run the old files are left.
+/// The progress of a rolling restart of replicas without a lease. A restart may pick up changed program files, and
+/// cannot be rolled back. After a failure, the replicas that have not restarted may therefore be the only ones that
+/// work.
 #[doc(hidden)]
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum RestartState {
@@ -128,7 +129,7 @@ pub enum FailureKind {
 }
 
 impl Rollout {
-    /// The error that a failed rollout keeps (AV-24).
+    /// The first error of a failed rollout, which is kept as the cause of the failure (AV-24).
     #[must_use]
     pub fn first_error(&self) -> Option<&Failure> {
         self.failures.first().or_else(|| self.rollback_failures.first())

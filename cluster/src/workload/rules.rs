@@ -52,7 +52,7 @@ pub(super) fn add(
 ) -> Result<Applied, Refusal> {
     pin(records, &name, &mut spec, cluster)?;
     if let Some(known) = records.workloads.get(&name) {
-        // A retry after a lost response gets the same response.
+        // Be idempotent, because a client resends the command if the response is lost.
         if known.spec == spec {
             return Ok(Applied::Unchanged);
         }
@@ -135,7 +135,7 @@ fn only_node(spec: &WorkloadSpec, cluster: &dyn ClusterInfo) -> Option<NodeId> {
     spec.only_node().filter(|_| cluster.check_level(Level(3)).is_ok())
 }
 
-/// The scheduling that a spec requires.
+/// Returns how a spec must be scheduled: with a lease, or with placements that the leader chooses.
 fn scheduling(spec: &WorkloadSpec, ownership: Option<&Ownership>, cluster: &dyn ClusterInfo) -> Scheduling {
     let is_unleased = match ownership {
         Some(ownership) => only_node(spec, cluster).is_some_and(|only| ownership.is_settled_on(only)),
@@ -150,8 +150,8 @@ fn awaits_relays(spec: &WorkloadSpec, cluster: &dyn ClusterInfo) -> bool {
     spec.is_strict_anywhere() && cluster.check_level(Level(3)).is_ok() && first_voters(cluster).is_err()
 }
 
-/// Removes the other placements of a workload that is proven to have stopped, so that it starts only on its single
-/// node.
+/// Removes the old placements of a stopped workload that must start on a single node. If it lists only one node, the
+/// placement on that node is kept. If it is waiting for relays and has several placements, all of them are removed.
 fn forget_other_nodes(known: &mut WorkloadRecord, cluster: &dyn ClusterInfo) {
     if let Some(only) = only_node(&known.spec, cluster)
         && known.stopped.is_some()
@@ -185,13 +185,14 @@ fn first_lease(
     })
 }
 
-/// Orders all replicas to stop, and aborts any restart or move in progress.
+/// Tells all replicas to stop, and aborts any restart or move in progress.
 fn order_stop(known: &mut WorkloadRecord) {
     known.lease.wanted = Wanted::Stopped;
     known.moves_to = None;
     known.history.is_restart_queued = false;
     known.history.restart = None;
-    // There is no longer a replica that has to wait for the listed nodes to get the images.
+    // While containers run, a new node list takes effect only after a listed node has the images. A workload that is
+    // stopping need not wait, so apply the list now.
     if known.needs_preparation() && known.has_lease() && !known.is_switching_scheduling() && !known.spec.on.is_empty() {
         known.lease.candidates = listed_candidates(&known.spec, &known.lease.candidates);
     }
@@ -204,8 +205,8 @@ fn listed_candidates(spec: &WorkloadSpec, present: &[NodeId]) -> Vec<NodeId> {
     nodes.iter().copied().filter(|node| spec.on.contains(node)).collect()
 }
 
-/// The high bits of each epoch. They come from the state's version, so epochs increase even when a workload is removed
-/// and added again under the same name.
+/// Returns the high bits of the lease's epochs. They come from the version of the cluster state, so epochs increase
+/// even when a workload is removed and added again under the same name.
 fn voters_version(version: Version) -> u32 {
     version.0.try_into().unwrap_or(u32::MAX)
 }
@@ -230,8 +231,8 @@ fn first_voters(cluster: &dyn ClusterInfo) -> Result<BTreeSet<VoterId>, Refusal>
         ));
     }
     let chosen = if cluster.check_level(Level(4)).is_ok() {
-        // A lease without a live majority could neither start nor change its voters, so doubtful relays are used only
-        // to fill the set.
+        // A lease without a live majority could neither start nor change its voters. Relays that are offline,
+        // unreachable, pending or draining are therefore used only to reach the minimum number of voters.
         let is_away = |id| cluster.is_offline(id) || cluster.is_unreachable(id);
         let is_doubtful = |id| is_away(id) || cluster.is_pending(id) || cluster.is_draining(id);
         let sound = relays.iter().filter(|relay| !is_doubtful(relay.id)).count();
@@ -315,8 +316,8 @@ fn revise(
         history::adopt(known);
         deploy::begin(known, entry, template, fallback, cluster);
     } else if !known.spec.program.runs_like(&spec.program) || known.spec.health_check() != spec.health_check() {
-        // A replica keeps the check that it started with, so that a bad check does not stop all replicas at the same
-        // time.
+        // A replica keeps the health check that it started with, so that a bad check does not stop all replicas at the
+        // same time. A new check therefore needs new replicas, like a new program.
         known.replica_version = entry.version;
     } else {
         history::amend(known, template);
@@ -327,7 +328,8 @@ fn revise(
         known.links_version = entry.version;
     }
     if known.has_lease() && spec.policy.mode().needs_lease() && known.spec.on != spec.on && !spec.on.is_empty() {
-        // Running containers leave their node only when the leader sees that another one has the images.
+        // For running containers, leave the candidates to the leader, which updates them once another node has the
+        // images.
         if !known.needs_preparation() || !known.is_wanted() {
             known.lease.candidates = listed_candidates(&spec, &known.lease.candidates);
         }
@@ -360,7 +362,8 @@ fn switch_scheduling(
     spec: &WorkloadSpec,
     cluster: &dyn ClusterInfo,
 ) -> Result<(), Refusal> {
-    // A workload that has lost its lease along with its relays can still be changed.
+    // If the workload gave up its lease because its relays are gone, accept the change even though there are still too
+    // few relays for a new lease.
     let has_lost_lease = known.spec.policy.mode().needs_lease() && known.spec.on.len() > 1 && !known.has_lease();
     if has_lost_lease && cluster.check_level(Level(4)).is_ok() && first_voters(cluster).is_err() {
         return Ok(());

@@ -34,7 +34,7 @@ pub struct SpareRecord {
     /// The revision that the spare would start with. `version` is the log entry that assigned it.
     pub revision: u32,
     pub version: Version,
-    /// Whether the spare may no longer take over. It is removed once it is proven to run nothing.
+    /// Whether the spare may no longer take over. It is removed once it is proven not to be running a replica.
     pub is_leaving: bool,
 }
 
@@ -45,7 +45,7 @@ pub enum SpareStep {
     Named { nodes: Vec<NodeId>, voters: BTreeSet<NodeId> },
     /// Converts a spare that is or may be running a replica into a placement.
     Placed(NodeId),
-    /// Removes these spares, which run nothing and never will.
+    /// Removes these spares, which are proven not to be running a replica and can no longer start one.
     Forgotten(Vec<NodeId>),
 }
 
@@ -120,7 +120,8 @@ impl SparesView {
         counts.into_iter().filter(|(_, count)| *count >= self.majority()).map(|(node, _)| node).collect_set()
     }
 
-    /// The stand-ins after these responses. Adding a node to the `known` set, or removing it, requires a majority.
+    /// Returns the spares that have taken over, according to these responses. Adding a node to the `known` set, or
+    /// removing it, requires a majority.
     #[must_use]
     pub fn stand_ins(&self, known: &BTreeSet<NodeId>, answers: &[SpareAnswer]) -> BTreeSet<NodeId> {
         let stands_in = |node: &NodeId| {
@@ -130,8 +131,8 @@ impl SparesView {
         self.nodes.iter().copied().filter(stands_in).collect_set()
     }
 
-    /// Whether too few replicas remain without the `lost` nodes, unless `spare` takes over. Replicas that the leader
-    /// has not placed do not count as missing.
+    /// Whether `spare` is needed, because too few replicas remain without the `lost` nodes. Replicas that the leader
+    /// never placed do not count as missing.
     fn has_vacancy(&self, spare: NodeId, stand_ins: &BTreeSet<NodeId>, lost: &BTreeSet<NodeId>) -> bool {
         let others = stand_ins.iter().filter(|other| **other != spare);
         let others = others.filter(|_| !crate::mutation::ignores_stand_ins());

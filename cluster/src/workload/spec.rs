@@ -69,7 +69,7 @@ pub struct WorkloadSpec {
     /// The maximum request body size that the ingress buffers before forwarding a request to a replica.
     #[serde(default, with = "Since::<3>")]
     pub request_buffer_bytes: Option<u64>,
-    /// Whether connections to this workload are the last that an overloaded relay rejects (RP-20).
+    /// Whether an overloaded relay rejects connections to this workload last (RP-20).
     #[serde(default, with = "Since::<2>")]
     pub is_reserved: bool,
     /// Where a process keeps data, and how data is copied.
@@ -167,7 +167,7 @@ pub struct ProgramSpec {
     pub command: Vec<String>,
     /// The environment variables. They are visible in the console, so they must not contain passwords.
     pub environment: BTreeMap<String, String>,
-    /// Its resource limits.
+    /// The resource limits of each replica.
     pub limits: Limits,
     #[serde(default, with = "Since::<2>")]
     pub settings: ProcessSettings,
@@ -217,7 +217,7 @@ impl ProgramSpec {
         self.containers.as_ref().is_none_or(|containers| containers.uses_host_network)
     }
 
-    /// Whether both programs are equivalent, so that changing from one to the other restarts no replica.
+    /// Whether both programs are equivalent. Changing between equivalent programs does not restart any replica.
     #[must_use]
     pub fn runs_like(&self, other: &Self) -> bool {
         let Self { command, environment, limits, settings, secrets, containers, loopback } = self;

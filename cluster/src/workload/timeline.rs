@@ -207,7 +207,7 @@ pub struct TimelineSummary {
 }
 
 impl Timeline {
-    /// `find_node` resolves a node's name.
+    /// Builds the summary for the planner. `find_node` resolves a node's name to its ID.
     pub(super) fn summary(&self, find_node: impl Fn(&str) -> Option<NodeId>) -> TimelineSummary {
         let pending = self.entries.iter().rfind(|entry| entry.is_pending_move());
         let pending_move = pending.and_then(|entry| find_node(entry.to.as_deref()?));
@@ -235,7 +235,7 @@ impl TimelineEntry {
         }
     }
 
-    /// The end is never before the start, even if the two times come from different clocks.
+    /// Ends the entry. The end time is never before the start time, even if the two come from different clocks.
     pub(super) fn end(&mut self, outcome: Outcome, at: WallTime) {
         self.outcome = outcome;
         self.ended = Some(at.max(self.began));

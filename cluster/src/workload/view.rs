@@ -91,7 +91,8 @@ pub struct WorkloadView {
     #[serde(default, with = "Since::<4>")]
     pub archivists: BTreeMap<Name, ArchivistView>,
     /// The data volumes of all revisions in a workload's history, keyed by the entry that added the workload. An empty
-    /// set indicates only that the workload exists, because the node may have been its standby.
+    /// set means that the workload still exists, so a node that was once its standby keeps protecting the volumes that
+    /// it remembers.
     #[doc(hidden)]
     #[serde(default, with = "Since::<4>")]
     pub volumes: BTreeMap<Version, BTreeSet<String>>,

@@ -77,8 +77,8 @@ pub(super) fn choose_below_level_4<'a>(relays: &[Relay<'a>]) -> Vec<Relay<'a>> {
     chosen
 }
 
-/// Whether changing to the `best` voters would gain nothing. Having one voter fewer on the control nodes is not a gain,
-/// unless it helps the majority survive their loss.
+/// Whether the current voters are as good as the `best` voters. Having fewer voters on control nodes counts as an
+/// improvement only if it helps the majority survive the loss of the control nodes.
 pub(super) fn are_as_good(present: &[Relay<'_>], best: &[Relay<'_>]) -> bool {
     let merit = |voters| Rank { on_control: 0, ..rank(voters) };
     matches!(present.len(), VOTERS_MIN | VOTERS_MAX) && merit(present) <= merit(best)

@@ -35,7 +35,7 @@ pub enum LeaseRequestKind {
     },
     /// Requests the voter's promise.
     Ask(Box<Ask>),
-    /// Tells the voter that no replica of an epoch is running or will ever run.
+    /// Tells the voter that the replica of an epoch has stopped or never started, and will never run again.
     Ended(Ended),
     /// A request about the spares of a workload without a lease. Spares exist from format level 3 on. The response is a
     /// [`super::spare::SpareAnswer`].

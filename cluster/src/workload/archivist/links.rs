@@ -1,4 +1,4 @@
-//! Decides whether a symbolic link that points outside its root still has its target within the workload's data.
+//! Decides whether a symbolic link that points outside its data root still points into the workload's data.
 
 use super::view::StrayLink;
 use crate::workload::{
@@ -8,8 +8,8 @@ use crate::workload::{
 };
 
 impl StrayLink {
-    /// Whether the link's target is missing from every copy. In a container, a path outside all mounts belongs to the
-    /// image, which every host has.
+    /// Whether the link's target is left out of the copies. In a container, a target outside all mounts does not count,
+    /// because it belongs to the image, which every host has.
     #[must_use]
     pub fn leaves_data(&self, program: &ProgramSpec, roots: &[DataRoot]) -> bool {
         let Some(containers) = &program.containers else {

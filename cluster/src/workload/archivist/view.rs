@@ -1,4 +1,4 @@
-//! The backup and restore instructions that a host of a workload's data receives, and the reports that it sends.
+//! The backup and restore instructions for a host that stores a workload's data, and the reports that the host sends.
 
 use core::time::Duration;
 
@@ -27,7 +27,7 @@ pub struct ArchivistView {
     pub max_pause: Duration,
     /// The ages of the earlier copies that a standby keeps.
     pub earlier_ages: Vec<Duration>,
-    /// The held copies that this host may delete.
+    /// The held copies that the operator has released, which this host may therefore delete.
     pub released: Vec<WallTime>,
     /// Only the backup host and the standby receive this.
     pub repository: Option<RepositoryView>,
@@ -76,7 +76,8 @@ pub struct ArchivistReport {
     pub is_half_restored: bool,
     /// The last restore that this host finished writing. The log may have recorded a cancellation before this report.
     pub restored: Option<Version>,
-    /// The term in which the owner took over, if that owner offered files that are older than this standby's copy.
+    /// Set if the owner offered files that are older than this standby's copy, which indicates that the owner's disk
+    /// was rolled back. The value is the term in which that owner took over.
     pub set_back_since: Option<u64>,
     /// A sample of the owner's symbolic links whose targets are not in any copy.
     pub stray_links: Vec<StrayLink>,
@@ -87,11 +88,11 @@ pub struct ArchivistReport {
     #[doc(hidden)]
     #[serde(default, with = "Since::<5>")]
     pub dropped: DroppedCopies,
-    /// The held copies that this standby could not complete if it became the owner now.
+    /// The held copies that this standby would lose if it became the owner now, because it could not complete them.
     #[doc(hidden)]
     #[serde(default, with = "Since::<5>")]
     pub dropped_by_promotion: Vec<WallTime>,
-    /// Only the host that holds the data reports this.
+    /// The free space for a restore. Only the host that stores the data reports this.
     #[doc(hidden)]
     #[serde(default, with = "Since::<5>")]
     pub restore_space: Option<RestoreSpace>,
@@ -184,7 +185,7 @@ pub enum ErrandState {
 }
 
 impl KeptKind {
-    /// Whether the copy stays until the operator releases it.
+    /// Whether the copy is *held*, which means that it is kept until the operator releases it.
     #[must_use]
     pub const fn is_held(self) -> bool {
         matches!(self, Self::BeforeDeletion | Self::BeforeSetBack | Self::BeforeRestore)

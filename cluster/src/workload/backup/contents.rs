@@ -1,6 +1,7 @@
 //! Summarizes the contents of a backup, and detects when most of the data has been lost since the previous backup.
 //!
-//! The copier makes the same checks for each copy to a standby, but a workload on a single host has only its backups.
+//! The copier makes the same checks for each copy to a standby. They are repeated for backups, because a workload on a
+//! single host has no standby.
 
 use postroad_core::time::WallTime;
 use serde::{Deserialize, Serialize};
@@ -11,11 +12,11 @@ use crate::{
     workload::{archivist::stray_link::StrayLink, data::DataRoot},
 };
 
-/// Below this size, a drop in bytes counts as a loss only if files were also lost. A status file may become much
-/// shorter.
+/// Below this size, a drop in bytes counts as a loss only if files were also lost, because a small status file can
+/// shrink a lot in normal use.
 const LOSS_BYTES_MIN: u64 = 1 << 20;
 
-/// Below this count, a drop in files counts as a loss only if bytes were also lost. Lock files come and go.
+/// Below this count, a drop in files counts as a loss only if bytes were also lost, because lock files come and go.
 const LOSS_FILES_MIN: u64 = 100;
 
 /// The maximum number of stray links that the log stores per workload, and the maximum length of their paths.
@@ -35,7 +36,8 @@ pub struct RootSize {
     pub all: Totals,
     /// The totals excluding the files that [`is_transient`] recognizes.
     pub lasting: Totals,
-    /// Changes if a different directory is at the same path, such as the mount point of an unmounted disk.
+    /// Identifies the directory. The value changes if a different directory is at the same path, such as the empty
+    /// mount point of an unmounted disk.
     pub identity: u64,
 }
 
@@ -175,7 +177,8 @@ impl Baseline {
         for before in &earlier.contents.roots {
             let Some(after) = self.contents.size_of(&before.root) else { continue };
             let root = before.root.clone();
-            // A database reinitializes an empty directory, and may then have as many files as before.
+            // Check for a replaced directory by its identity and size, and not by its file count. A database
+            // reinitializes an empty directory, and may then have as many files as before.
             let has_halved = after.lasting.bytes.saturating_mul(2) < before.lasting.bytes
                 || after.all.bytes.saturating_mul(2) < before.all.bytes;
             if is_same_disk && after.identity != before.identity && has_halved {
@@ -202,7 +205,7 @@ impl HeldBackup {
         let is_back = |held: &RootSize| {
             let Some(size) = later.size_of(&held.root) else { return false };
             // If the data is mostly a log, as with Redis, an empty database has as many non-transient bytes as a full
-            // one.
+            // one. In that case, the total size must have recovered too.
             let is_mostly_log = held.lasting.bytes < held.all.bytes / 2;
             size.lasting.has_regained(held.lasting) && (!is_mostly_log || size.all.has_regained(held.all))
         };

@@ -1,10 +1,10 @@
-//! Backups of a workload without data, which contain the images that are not available from any registry.
+//! Backups of a workload without data. They contain only the images that cannot be pulled from a registry.
 
 use crate::{id::NodeId, workload::record::WorkloadRecord};
 
 impl WorkloadRecord {
-    /// Whether the workload has something that only a backup can recover: data, or an image that is not in any
-    /// registry.
+    /// Whether the workload has something that only a backup can recover: data, or an image that cannot be pulled from
+    /// a registry.
     #[doc(hidden)]
     #[must_use]
     pub fn needs_backups(&self) -> bool {

@@ -75,7 +75,8 @@ impl FromStr for ClusterId {
 impl Lineage {
     /// The lineage of a cluster that reaches level 5 at `now`. `restored` is the time of its latest restore.
     pub(crate) fn of_upgraded(now: WallTime, restored: Option<WallTime>) -> Self {
-        // The cluster may have been restored from an old backup of a cluster that later reached level 5.
+        // If the cluster was restored from an old backup, the cluster that made that backup may have reached level 5
+        // later and tagged its snapshots. Inherit those snapshots too, up to the time of the restore.
         let original = restored.map(|until| Ancestor { restored: Some(WallTime(0)), until });
         Self {
             restored: restored.unwrap_or_default(),
@@ -114,8 +115,8 @@ impl Writer {
         self.lineage.ancestors.iter().any(|ancestor| ancestor.restored == restored && snapshot.taken <= ancestor.until)
     }
 
-    /// Sorts the snapshots oldest first, and marks those from other clusters as foreign. A cluster with no snapshots of
-    /// its own marks none, and can use all of them.
+    /// Sorts the snapshots oldest first, and marks those from other clusters as foreign. If this cluster has no
+    /// snapshots of its own, none are marked, so it can use all of them.
     #[must_use]
     pub fn arrange(&self, snapshots: Vec<Snapshot>, now: WallTime) -> Vec<Snapshot> {
         let (own, others): (Vec<_>, Vec<_>) =

@@ -101,8 +101,8 @@ impl Damage {
 impl Verification {
     /// The part that the next check reads.
     ///
-    /// A corrupt pack file is only detected when it is read. Its part is therefore reread until it is intact, because a
-    /// check of another part would pass and close the alert.
+    /// A corrupt pack file is only detected when it is read. The part that contains it is therefore reread until it is
+    /// intact, because a check of another part would pass and close the alert.
     #[must_use]
     pub fn next_part(&self, verify_days: Option<u32>) -> Option<DataPart> {
         match &self.damage {

@@ -98,7 +98,8 @@ pub enum HostUse {
     Devices,
     /// A PID namespace that is shared from outside the container.
     Pids,
-    /// The definition's ports are published even on nodes where no original has run.
+    /// The definition's ports are published on every node, and not only on the node where the adopted container or
+    /// project ran.
     Ports,
 }
 

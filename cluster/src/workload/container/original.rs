@@ -1,7 +1,7 @@
 //! The existing container or Compose project that a workload has adopted, called the *original*.
 //!
 //! The original still belongs to the operator. Postroad never recreates or removes it, and gives it back on request
-//! (AV-10, AV-60, AV-65).
+//! (AV-10, AV-60, AV-65). The containers that Postroad creates to replace it are called *clones*.
 
 use serde::{Deserialize, Serialize};
 
@@ -69,7 +69,7 @@ pub struct Adoption {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum AdoptionState {
-    /// The original may still run without a keeper, so no other node may start a replica.
+    /// The original may still be running without a keeper (the watchdog process), so no other node may start a replica.
     Adopting,
     /// The original runs under a keeper, or has stopped and will not restart automatically.
     Adopted,

@@ -14,8 +14,8 @@ use crate::{
     },
 };
 
-/// Part of the reason that a node reports if every source replied that it does not have an image. Released levels carry
-/// this fact only as text, so the text is part of the format.
+/// Part of the error that a node reports if every source replied that it does not have an image. Released format levels
+/// carry this fact only as text, so this text must not change.
 #[doc(hidden)]
 pub const IMAGE_GONE: &str = "no host and no registry has this version of";
 
@@ -100,7 +100,9 @@ impl WorkloadRecord {
         let is_host = self.hosts().any(|host| host == node);
         let may_have_data = is_host || self.spec.on.contains(&node) || self.data_nodes().contains(&node);
         if !may_have_data {
-            // The log does not record which nodes were standbys before they were removed from the list.
+            // This node may be a former standby that still has volumes, because the log does not record standbys after
+            // they leave the node list. If the data is replicated, send an empty set, which tells the node to keep
+            // protecting the volumes that it remembers.
             return if self.ownership.is_some() { Some(BTreeSet::new()) } else { None };
         }
         let mut volumes = BTreeSet::new();

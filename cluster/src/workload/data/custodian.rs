@@ -61,13 +61,14 @@ const RETRY_MAX: Duration = Duration::from_secs(15);
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Custodian {
     pub me: NodeId,
-    /// Without a view, the host only reads its record, which may forbid a start.
+    /// The cluster's view of the data. Without a view, the host only reads its record, because the record may show that
+    /// another node is the owner, and nothing may start here in that case.
     pub view: Option<Box<DataView>>,
     pub standing: Standing,
     pub state: State,
     /// The latest failure of a record job. It is kept when the record is reread, which happens after each failure.
     failed: Option<FailedJob>,
-    /// The node that has opened a stream for a copy that has not been accepted or rejected yet.
+    /// The node that is offering a copy. It has opened a stream, which this host has not accepted or rejected yet.
     offer: Option<NodeId>,
     schedule: Schedule,
     /// The time to which the actor's timer is set.
@@ -149,7 +150,8 @@ impl Custodian {
 
     fn on_offer(&mut self, now: MonotonicTime, from: NodeId) {
         self.offer = Some(from);
-        // The owner is waiting for a response, which depends on the failed job.
+        // Retry a failed job immediately, because the owner is waiting for a response and this host cannot accept the
+        // copy until that job succeeds.
         self.end_wait_for_retry(now);
     }
 
@@ -159,7 +161,8 @@ impl Custodian {
         }
     }
 
-    /// Treats a failed pre-start check as a failure of the job that will check the roots again.
+    /// Handles a failure of the check that runs before a replica starts. It counts as a failure of the job that will
+    /// check the roots again, so it is reported and that job runs after a backoff.
     fn on_check_failed(&mut self, turn: Turn, kind: TroubleKind, reason: String) {
         self.standing.checked_roots = None;
         if let RequiredJob::Run(job) = self.required_job() {
@@ -205,7 +208,8 @@ impl Custodian {
             Job::ReadRecord | Job::Receive { .. } => {}
         }
 
-        // The record is reread after each failure, and a successful read does not fix the job that failed.
+        // Clear the failure, unless this job was only the reread that follows every failure. A successful read does not
+        // fix another job that failed.
         let has_read_failed = self.failed.as_ref().is_some_and(|failed| failed.job == Job::ReadRecord);
         if job != Job::ReadRecord || has_read_failed {
             self.failed = None;
@@ -238,12 +242,13 @@ impl Custodian {
     }
 
     fn on_send_failed(&mut self, turn: Turn, transfer: Transfer, kind: TroubleKind, reason: String) {
-        // A missing root may be lost, or the next start may create it. Check again to find out which.
+        // A root is missing. It may have been lost, or it may be new and get created by the next start. Check the roots
+        // again to find out which.
         if kind == TroubleKind::Lost {
             self.standing.checked_roots = None;
         }
-        // The leader reads `Lost` and `Superseded` as "the owner has lost its data". A standby must not be able to
-        // cause that, so they are downgraded.
+        // The leader interprets `Lost` and `Superseded` as "the owner has lost its data". The error may come from the
+        // standby, which must not be able to cause that conclusion, so downgrade both kinds.
         let kind = match kind {
             TroubleKind::Lost => TroubleKind::Failed,
             TroubleKind::Superseded => TroubleKind::Unsound,
@@ -341,7 +346,8 @@ impl Custodian {
         }
     }
 
-    /// Only copies can be canceled. That happens when the view forbids the copy, or when a record job must run first.
+    /// Whether a running job should continue. Only copies are canceled, either because the view forbids the copy or
+    /// because a record job must run first.
     fn is_still_needed(&self, running: &RunningJob) -> bool {
         let view = self.view.as_deref();
         let is_allowed = match running.job {
@@ -388,8 +394,8 @@ impl Custodian {
         self.schedule.copy_error()
     }
 
-    /// Creates an error for this host's own data. Unless a retry may succeed, it aborts any move that involves this
-    /// host.
+    /// Creates an error for this host's own data. If the error is not transient, it also aborts any move that involves
+    /// this host.
     fn local_error(&self, kind: TroubleKind, reason: String) -> DataTrouble {
         let of_move = if kind == TroubleKind::Failed { None } else { self.own_move() };
         DataTrouble { kind, reason, of_move }

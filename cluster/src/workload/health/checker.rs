@@ -111,7 +111,8 @@ impl Watch {
     fn serves(&self) -> bool {
         match self.stage {
             Stage::Found | Stage::Healthy { .. } => true,
-            // Connecting to the only replica is equivalent to its check, and a waiting connection retries sooner.
+            // If the only replica's check is just a TCP connect, let clients try before the check has passed. A
+            // client's connection tests the same thing, and a waiting client retries sooner than the checker does.
             Stage::Starting | Stage::Late => {
                 let probe = self.replica.check.as_ref().map(|check| &check.probe);
                 self.replica.has_lease && matches!(probe, Some(Probe::Tcp { .. }))
@@ -254,12 +255,14 @@ impl Checker {
     fn record_startup_failure(&mut self, now: MonotonicTime, effects: &mut Vec<Effect>) {
         let Some(watch) = &mut self.watch else { return };
         let chosen = watch.replica.check.as_ref().and_then(|check| check.start_period);
-        // The default period doubles, so that a program that is merely slow does not move between nodes forever.
+        // The default period doubles each time a replica exceeds it, so that a program that is merely slow does not
+        // move between nodes forever.
         let default = (START_PERIOD_SECONDS << self.earlier.late.min(5)).min(PERIOD_SECONDS_MAX);
         let period = chosen.unwrap_or_else(|| Duration::from_secs(default.into()));
         let waited = now.duration_since(watch.since);
         let remedy = match (watch.replica.may_move, chosen) {
-            // An adopted original may have served all along, and a clone would fail the same check.
+            // Keep an adopted container running. It may have been serving all along, and a replacement would fail the
+            // same check.
             _ if watch.replica.is_adopted => Remedy::Wait,
             (true, _) => Remedy::Move,
             (false, Some(_)) => Remedy::Restart,
@@ -291,12 +294,13 @@ impl Checker {
         match failure {
             _ if matches!(watch.stage, Stage::Draining | Stage::Ending) => {}
             Some(why) if watch.replica.check.is_some() => self.record_failure(turn.now, why, effects),
-            // A check that has since been removed cannot fail.
+            // The check passed, or it has since been removed, in which case its failure is ignored.
             _ => self.record_pass(turn, effects),
         }
     }
 
-    /// An unresponsive engine reveals nothing about the program, so the replica neither fails nor is proven (AV-33).
+    /// Handles a check that got no response from the engine. That reveals nothing about the program, so the replica
+    /// neither fails nor is proven (AV-33).
     fn record_unresponsive_engine(
         &mut self,
         turn: Turn,
@@ -330,7 +334,8 @@ impl Checker {
         self.wake_after(NO_RESPONSE_INTERVAL, effects);
     }
 
-    /// The start period begins only after the Compose project's own waits are over.
+    /// Handles a check that is waiting for a Compose project's own startup order and health checks. The start period
+    /// begins only after those waits are over.
     fn record_wait(&mut self, turn: Turn, epoch: Epoch, reason: String, effects: &mut Vec<Effect>) {
         let Some(watch) = self.watch.as_mut().filter(|watch| watch.replica.epoch == epoch) else { return };
         match watch.stage {

@@ -1,9 +1,9 @@
 //! The claimant: the behavior of a node that is a candidate for a workload's lease, or holds it.
 //!
-//! The claimant polls the voters until a majority is free, and then requests a new epoch. If a majority promises in
-//! time, it starts the replica. It then keeps renewing the promises, and passes each new deadline to the replica's
-//! keeper. Renewals continue during a planned stop. The claimant has no timer that stops a replica, because the keeper
-//! enforces the deadline.
+//! The claimant polls the voters until a majority is *free*, which means that they have no active promise to another
+//! node. It then requests a new epoch. If a majority promises in time, it starts the replica. It then keeps renewing
+//! the promises, and passes each new deadline to the replica's keeper (the watchdog process). Renewals continue during
+//! a planned stop. The claimant has no timer that stops a replica, because the keeper enforces the deadline.
 //!
 //! This file contains the state, renewals and policy changes. `election` contains the steps before the replica starts,
 //! and `restart` decides what happens after the replica is gone.
@@ -112,7 +112,8 @@ impl Claimant {
         matches!(self.phase, Phase::Holding { .. }) && now.saturating_add(self.terms.ending()) < self.until
     }
 
-    /// Whether a majority has promised for long enough that the node can replace its worker, or no lease is held.
+    /// Whether the node can replace its worker without losing the lease. This is true if a majority has promised for
+    /// long enough, or if the node does not hold the lease.
     #[must_use]
     pub fn outlasts_reload(&self) -> bool {
         !matches!(self.phase, Phase::Holding { .. }) || self.reload_until().is_some()
@@ -283,7 +284,8 @@ impl Claimant {
         match self.phase {
             Phase::Holding { epoch } if self.policy.admits(self.me) => self.renew(now, epoch, effects),
             Phase::Holding { epoch } => self.stop_unwanted_replica(epoch, effects),
-            // End the election, because voters that have already promised would reject the same epoch a second time.
+            // The policy changed during an election. Abort it instead of asking again, because voters that have already
+            // promised would reject a second election with the same epoch.
             Phase::Asking { epoch } => self.release_lease(now, epoch, Duration::ZERO, effects),
             Phase::Looking => {
                 // Earlier failures no longer count, because a new policy may come with a new program.
@@ -354,7 +356,8 @@ impl Behavior for Claimant {
                 self.adopt_policy(now, *policy, effects);
             }
             Event::Withdrawn { version } if version >= self.policy.revision => {
-                // The policy keeps its revision, which tells the voters what this node knows of their changes.
+                // Treat the workload as stopped, but keep the policy's revision, because the voters use it to tell
+                // which voter changes this node has seen.
                 let stopped = LeasePolicy { wanted: Wanted::Stopped, ..self.policy.clone() };
                 self.adopt_policy(now, stopped, effects);
             }

@@ -25,8 +25,8 @@ const LEASE_MAX: Duration = Terms::SLOW.duration;
 /// The interval between attempts to kill any remaining processes.
 const KILL_RETRY_INTERVAL: Duration = Duration::from_millis(10);
 
-/// How long a keeper may hang after it has killed its replica. During this time, the node is waiting for proof that the
-/// replica is gone.
+/// How long a keeper may hang after it has killed its replica, before the kernel kills the keeper too. During this
+/// time, the node is waiting for proof that the replica is gone.
 const PROOF_PAUSE_MAX: Duration = Duration::from_secs(10);
 
 /// How long a replica may run.
@@ -74,8 +74,8 @@ pub struct Shortened {
 }
 
 impl Shortened {
-    /// Returns how long the replica may run without a renewal. `given` is the latest distant deadline that the keeper
-    /// may have received. The response does not apply to a deadline that was issued after the order.
+    /// Returns the time until which the replica may run without a renewal. `given` is the latest distant deadline that
+    /// the keeper may have received. If that deadline was issued after the order, it was not revoked and still applies.
     #[must_use]
     pub fn applied_to(self, given: MonotonicTime) -> MonotonicTime {
         if given < self.below { self.until } else { given }
@@ -234,8 +234,8 @@ impl Keeper {
     fn shorten(&mut self, now: MonotonicTime, below: MonotonicTime, effects: &mut Vec<Effect>) {
         self.revoked_below = self.revoked_below.max(below);
         if self.is_revoked(self.deadline.until, now) {
-            // With a longer grace period, the stop would start before a renewal of a fast lease extends past this
-            // deadline.
+            // Use the fast terms. With a longer grace period, the keeper would start stopping the replica before a
+            // renewal of a fast lease could extend this deadline.
             let Terms { grace, kill, .. } = Terms::FAST;
             self.deadline = Deadline { until: now.saturating_add(LEASE_MAX), grace, kill };
         }

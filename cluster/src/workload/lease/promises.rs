@@ -1,6 +1,6 @@
 //! Tracks a claimant's responses from each voter, and computes what a majority of the voters supports.
 //!
-//! A voter *shows* its state in response to a poll, and *promises* or refuses in response to a request. One request to
+//! A voter responds to a poll with its state ([`Shown`]), and to a request with a promise or a refusal. One request to
 //! all voters is a *round*.
 
 use core::{cmp::Reverse, time::Duration};
@@ -38,7 +38,7 @@ pub struct Round {
     pub sent: MonotonicTime,
     /// The requested duration of the promises.
     pub span: Duration,
-    /// The newest mark of each voter that the node knew when it sent the round.
+    /// The newest timestamp that the node had received from each voter when it sent the round.
     pub marks: BTreeMap<VoterId, Mark>,
 }
 
@@ -52,9 +52,9 @@ pub struct KnownVoter {
     pub promised: Option<u64>,
     /// The newest round in which the voter has refused.
     pub refused: Option<u64>,
-    /// The round of the voter's latest response, and the mark in that response.
+    /// The round of the voter's latest response, and the voter's timestamp in that response.
     pub mark: Option<(u64, Mark)>,
-    /// The voter's newest mark after which a majority has confirmed the holder.
+    /// The newest timestamp from this voter after which a majority confirmed the holder.
     pub covered: Option<Mark>,
 }
 
@@ -87,7 +87,7 @@ impl Promises {
     /// Records a voter's poll response.
     pub(super) fn record_view(&mut self, from: VoterId, view: &VoterView, me: NodeId, now: MonotonicTime) {
         let known = self.voters.entry(from).or_default();
-        // A promise to this node itself does not block it.
+        // A promise to this node does not keep this node from requesting the lease.
         let left = if view.holder == Some(me) { Duration::ZERO } else { view.left };
         let mut free_at = now.saturating_add(left);
         // A voter counts as free since the first response that reported it. A candidate waits for a while after that
@@ -151,7 +151,7 @@ impl Promises {
         self.round
     }
 
-    /// Drops the rounds after which every voter has promised again, because responses to them no longer matter. This
+    /// Drops a round once every voter has promised in a later round, because responses to it no longer matter. This
     /// keeps the state small, since it is cloned whenever it is published.
     fn forget_superseded_rounds(&mut self, policy: &LeasePolicy) {
         let promised = policy.voters.iter().map(|voter| self.voters.get(voter)?.promised);
@@ -185,7 +185,7 @@ impl Promises {
         true
     }
 
-    /// Whether a majority of the voters has refused since its last promise.
+    /// Whether a majority of the voters have each refused a request since their last promise.
     pub(super) fn are_refused(&self, policy: &LeasePolicy) -> bool {
         let known = policy.voters.iter().filter_map(|voter| self.voters.get(voter));
         let refusing = known.filter(|voter| voter.refuses()).count();
@@ -213,8 +213,9 @@ impl Promises {
         self.rounds.iter().rfind(|round| round.number == number)
     }
 
-    /// Records that a majority promised in this round. That majority confirmed the holder after each mark in the round,
-    /// and later requests pass this information to each voter.
+    /// Records that a majority promised in this round. The voters' timestamps stored with the round were received
+    /// before it was sent, so the majority confirmed the holder after each of them. Later requests send each voter its
+    /// own timestamp as evidence of that.
     pub(super) fn cover(&mut self, round: &Round) {
         for (voter, known) in &mut self.voters {
             known.covered = round.marks.get(voter).copied();

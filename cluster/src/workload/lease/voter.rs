@@ -31,7 +31,8 @@ pub struct VoteRecord {
     pub epoch: Epoch,
     /// The node that got the last promise.
     pub holder: Option<NodeId>,
-    /// The maximum remaining duration of any promise given so far. After a restart, the voter is bound for this long.
+    /// An upper bound on the remaining duration of any promise given so far. After a restart, the voter honors its last
+    /// promise for this long.
     pub span: Duration,
 }
 
@@ -90,7 +91,7 @@ pub enum Event {
     },
     /// A node has reported that its replica has stopped.
     Ended {
-        /// The statement, which came over that node's own session.
+        /// The node's statement, which arrived over that node's own session.
         ended: Ended,
     },
     /// The cluster has a newer policy.
@@ -153,8 +154,9 @@ impl Voter {
             start,
             until: now.saturating_add(record.span),
             changed: now,
-            // For a stopped workload the epoch counts as over. Before its restart the voter may have reported that the
-            // promise had expired, and that report proves the stop.
+            // If the workload is stopped, treat the epoch as ended so that it cannot be renewed. Before it restarted,
+            // the voter may have reported that the promise had expired, and the leader relies on that report as proof
+            // of the stop.
             is_ended: record.holder.is_some() && record.policy.wanted == Wanted::Stopped,
             written: 0,
             stored: 0,
@@ -210,7 +212,8 @@ impl Voter {
     /// Whether the policy lets this voter give the promise that the node asks for.
     fn policy_allows(&self, now: MonotonicTime, ask: &Ask) -> bool {
         let policy = &self.record.policy;
-        // No terms have longer promises than the slowest, and no epoch can belong to a later set of voters.
+        // Reject impossible requests: a promise that is longer than the slowest terms allow, or an epoch from a later
+        // voter set than the policy's.
         if ask.span > Terms::SLOW.duration || ask.epoch.voters_version() > policy.voters_version {
             return false;
         }
@@ -223,8 +226,9 @@ impl Voter {
         !ask.is_first && self.has_promised(ask) && !has_proved_stop
     }
 
-    /// An election needs a higher epoch than any that this voter has voted for. A renewal is exempt if it already has
-    /// this voter's promise, or if a majority has since confirmed it.
+    /// Whether to reject a request because of its epoch. An election needs a higher epoch than any that this voter has
+    /// voted for. A renewal is exempt if it already has this voter's promise, or if a majority has since confirmed the
+    /// holder.
     fn is_epoch_too_low(&self, ask: &Ask) -> bool {
         if ask.epoch > self.record.highest {
             return false;

@@ -40,8 +40,8 @@ impl Placement {
     /// Replaces an outdated replica. The successor starts alongside it if a slot is available, and otherwise after it
     /// has stopped.
     pub(super) fn replace(&mut self, running: Running, effects: &mut Vec<Effect>) {
-        // While the former replica is on standby, the current replica is unproven, so the current replica gives up its
-        // slot.
+        // Stop the replica first if it cannot move to a second slot or is not serving. Also do so while the former
+        // replica is on standby: the current replica is then unproven, so it is the one that gives up its slot.
         if !self.view.has_two_slots || !running.serves || self.standby().is_some() {
             return self.drain(running, effects);
         }

@@ -9,7 +9,8 @@ use crate::workload::{
     spare::{SpareAnswer, SpareRequest},
 };
 
-/// The distance between the first epochs of a placement and of each spare. Each start of a replica uses up one epoch.
+/// The gap between the first epoch of a placement and the first epoch of each successive spare. Each start of a replica
+/// uses up one epoch, so the gap keeps the ranges from overlapping.
 const EPOCHS_APART: u64 = 1 << 24;
 
 impl Placement {

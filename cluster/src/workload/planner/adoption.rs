@@ -1,7 +1,7 @@
-//! Plans the takeover and the return of an adopted original.
+//! Plans the takeover and the return of an adopted container or project (the *original*).
 //!
-//! Only the original's own node is trusted to report on it. None of the waits has a timeout, because the original on an
-//! unreachable node may still be running without a keeper.
+//! Only the original's own node is trusted to report on it. None of the waits has a timeout, because on an unreachable
+//! node the original may still be running, with no keeper (the watchdog process) to stop it.
 
 use super::{answer::Answer, facts::Facts, reason::Reason};
 use crate::{
@@ -12,7 +12,8 @@ use crate::{
     },
 };
 
-/// Nothing else changes until the original is taken over or given back (AV-62).
+/// Advances an adoption. The workload gets no other change until the original has been taken over or given back
+/// (AV-62).
 pub(super) fn continue_adoption(facts: Facts<'_>) -> Answer {
     let Some(adoption) = &facts.record.adoption else { return Answer::Nothing };
     let node = adoption.original.node;

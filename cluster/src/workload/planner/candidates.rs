@@ -64,8 +64,9 @@ pub(super) fn choose_candidates(facts: Facts<'_>) -> Answer {
     if wanted.is_empty() || wanted == *present { Answer::Nothing } else { Answer::Change(Change::Candidates(wanted)) }
 }
 
-/// Unrequested changes are rate-limited, so that a node that keeps turning workloads on and off does not change every
-/// policy each time. The only candidate of a workload with data is the owner.
+/// Whether the candidates may change now. Changes that the operator did not request are rate-limited, so that a node
+/// that keeps enabling and disabling workloads does not rewrite every lease policy each time. The candidates of a
+/// workload with data never change here, because its only candidate is the owner.
 fn may_change_candidates(facts: Facts<'_>) -> bool {
     let record = facts.record;
     if record.ownership.is_some() {
@@ -78,8 +79,8 @@ fn may_change_candidates(facts: Facts<'_>) -> bool {
 }
 
 /// Ranks the candidates of a workload whose nodes are unordered. Candidates request the lease in rank order, even
-/// without a leader, so capacity for a takeover has to be considered here. The ranking stays unchanged while the first
-/// successor has enough capacity, or no node does.
+/// without a leader, so the ranking must account in advance for the capacity that a takeover needs. The ranking changes
+/// only if the first successor has too little capacity and another node has enough.
 fn rank_by_capacity(facts: Facts<'_>) -> Vec<NodeId> {
     let Facts { planner, name, record, .. } = facts;
     let runner = facts.runner();
@@ -122,7 +123,8 @@ fn allowed_nodes(facts: Facts<'_>) -> Vec<NodeId> {
     let mut nodes = record.spec.on.clone();
     if nodes.is_empty() {
         for (&node, known) in &planner.agreed.nodes {
-            // A node that has not reported to this leader keeps its current status.
+            // If a node has not reported to this leader, assume that it can run the workload only if it is already a
+            // candidate.
             let is_host = facts.is_host(node).unwrap_or_else(|| record.lease.candidates.contains(&node));
             if known.may_run && !facts.is_gone(node) && is_host {
                 nodes.push(node);

@@ -19,7 +19,8 @@ pub(super) fn await_command(facts: Facts<'_>) -> Answer {
         return Answer::Change(Change::Rollout(end));
     }
     let reason = Reason::CommandRunning { node: run.node };
-    // A workload has not stopped while its command runs.
+    // If the workload is being stopped, block the later concerns, because the stop is not complete while the command
+    // runs.
     if facts.record.is_wanted() { Answer::NotYet(reason) } else { Answer::Wait(reason) }
 }
 
@@ -50,7 +51,8 @@ pub(super) fn begin_run(facts: Facts<'_>) -> Option<RolloutStep> {
         let started = facts.planner.last_report(node)?.started;
         return Some(RolloutStep::CommandBegun { node, started });
     }
-    // An update that fixes a broken workload must not wait for one of its replicas.
+    // No node can run the command. If that is because it needs a running replica and the workload is permanently down,
+    // let the new revision start first. Otherwise, an update that fixes the workload would wait forever.
     (record.history.held.is_some() && is_permanently_down(facts)).then_some(RolloutStep::Prepared)
 }
 
@@ -74,7 +76,7 @@ fn choose_node(facts: Facts<'_>) -> Option<NodeId> {
     record.lease.candidates.iter().copied().find(|node| can_run(*node))
 }
 
-/// Whether no replica of the held revision is running, and none is likely to start.
+/// Whether the command needs a running replica, but the previous (held) revision has none and is unlikely to start one.
 fn is_permanently_down(facts: Facts<'_>) -> bool {
     let record = facts.record;
     let images = facts.images(record.history.active());

@@ -66,7 +66,7 @@ fn has_majority(facts: Facts<'_>, node: NodeId) -> bool {
     votes.filter(|vote| vote.holder == Some(node)).count() > voters.len() / 2
 }
 
-/// The lowest replica version that runs the revision assigned to this node.
+/// The lowest version that a replica on this node must have in order to be running the revision assigned to the node.
 pub(super) fn oldest_version(record: &WorkloadRecord, node: NodeId) -> Version {
     record.placements.get(&node).map_or(record.replica_version, |placement| placement.replica_version)
 }

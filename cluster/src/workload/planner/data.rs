@@ -1,8 +1,8 @@
 //! The planner concerns for a workload's data: which nodes receive copies, and when the owner changes.
 //!
-//! The owner changes through a move (`moves`), a promotion (`promotions`), or the hosts' reports after a restore
-//! (`doubt`). All of these share the same facts (`owned`) and timers (`timers`). `orders` validates an operator's
-//! requests.
+//! The owner changes through a move (`moves`), a promotion (`promotions`), or the hosts' reports after a cluster
+//! restore (`doubt`). All of these share the same facts (`owned`) and timers (`timers`). `orders` validates an
+//! operator's requests.
 
 use self::owned::OwnershipFacts;
 use super::{answer::Answer, command_steps, facts::Facts, lost_voters, reason::Reason};
@@ -61,8 +61,8 @@ pub(super) fn choose_standby(facts: Facts<'_>) -> Answer {
         return Answer::NotYet(Reason::NoReport { node });
     }
     if owned.is_eligible(standby) {
-        // Keep the next standby until the current standby reports. A new leader cannot know how long it has been
-        // unreachable.
+        // The standby is eligible, so drop the next standby, but only once the standby has reported. Until then, a new
+        // leader cannot know how long the standby has been unreachable.
         if present_next.is_some() && facts.is_heard(standby) {
             return owned.propose(DataStep::Receivers { standby: Some(standby), next: None });
         }
@@ -88,8 +88,9 @@ fn has_current_copy(owned: OwnershipFacts<'_>, node: NodeId) -> bool {
     copy.generation.term >= owned.ownership.since && (is_recent || is_last)
 }
 
-/// While ownership is undecided, handles the end of a command and the replacement of lost voters before all later
-/// concerns. Otherwise, a later concern could keep requesting a vetoed change, and these two would never run.
+/// While the owner is uncertain, ends a finished `--before-rollout` command and replaces lost voters ahead of their
+/// usual turn. Most other changes are vetoed during that time, and a concern that kept proposing one would block these
+/// two steps forever.
 pub(super) fn clear_way_for_owner(facts: Facts<'_>) -> Answer {
     if !facts.is_owner_uncertain() {
         return Answer::Nothing;

@@ -22,7 +22,7 @@ pub enum Event {
     StateChanged { agreed: Box<Agreed> },
     /// A node has reported.
     Reported {
-        /// The node.
+        /// The node that sent the report.
         from: NodeId,
         report: WorkloadReport,
     },

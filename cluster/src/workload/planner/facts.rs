@@ -45,7 +45,8 @@ impl<'a> Facts<'a> {
         self.is_policy_as_old_as(CANDIDATES_INTERVAL)
     }
 
-    /// Whether the workload's current change is recent enough that it still waits for optional nodes to get the images.
+    /// Whether the workload's current change is recent enough that it still waits for the images to reach nodes that it
+    /// could proceed without.
     pub(super) fn waits_for_optional_nodes(self) -> bool {
         let rollout = self.planner.rollouts.get(self.name).map(|seen| seen.since);
         let policy = self.planner.progress.get(self.name).map(|progress| progress.since);
@@ -102,7 +103,7 @@ impl<'a> Facts<'a> {
         Images { planner: self.planner, now: self.now, name: self.name, record: self.record, revision }
     }
 
-    /// The last reported state of the workload's original.
+    /// The last reported state of the container or project that the workload adopted.
     pub(super) fn original_state(self) -> Option<OriginalState> {
         let report = self.planner.last_report(self.record.adoption.as_ref()?.original.node)?;
         Some(report.original(self.name, self.record)?.state)
@@ -153,7 +154,7 @@ impl<'a> Facts<'a> {
         self.holder().filter(|node| self.runs_on(*node))
     }
 
-    /// The node that still has a voter's promise but is not reporting to the leader.
+    /// Returns the lease holder if it is not reporting to the leader, but still has an unexpired promise from a voter.
     pub(super) fn unreachable_holder(self) -> Option<NodeId> {
         let has_promised = |voter: &VoterId| self.vote(*voter).is_some_and(|vote| !vote.left.is_zero());
         if !self.record.lease.voters.iter().any(has_promised) {
@@ -164,9 +165,10 @@ impl<'a> Facts<'a> {
 
     /// Whether a majority of the voters has stored the current policy and meets a condition.
     ///
-    /// This also covers promises from before the last voter change. Voters change one at a time, so this majority
-    /// overlaps every majority of the previous voters. Also requiring a majority of the previous voters would need all
-    /// three remaining voters out of four, because a removed voter reports no vote.
+    /// The result also covers promises from before the last voter change, because voters change one at a time, so this
+    /// majority overlaps every majority of the previous voters. A separate check of the previous voters would be too
+    /// strict: a removed voter reports no vote, so after a change from four voters to three, all three would have to
+    /// report.
     pub(super) fn does_majority_show(self, condition: impl Fn(&VoteReport) -> bool) -> bool {
         let lease = &self.record.lease;
         let counts =
@@ -174,8 +176,9 @@ impl<'a> Facts<'a> {
         lease.voters.iter().filter(|voter| counts(**voter)).count() > lease.voters.len() / 2
     }
 
-    /// Whether no candidate runs a replica, and a majority of the voters has no active promise. This proves a stop,
-    /// because a replica needs new promises to start, and a voter that knows about the stop gives none.
+    /// Whether the lease is free: none of the candidates runs a replica, and a majority of the voters have no active
+    /// promise. This proves a stop, because a replica needs new promises to start, and a voter that knows about the
+    /// stop does not give any.
     pub(super) fn is_lease_vacant(self) -> bool {
         let runs = self.record.lease.candidates.iter().any(|node| self.runs_on(*node));
         !runs && self.does_majority_show(|vote| vote.left.is_zero())

@@ -28,7 +28,8 @@ pub(super) fn return_to_preferred_node(facts: Facts<'_>) -> Answer {
     if has_just_returned || record.history.is_updating() {
         return Answer::NotYet(Reason::FailbackNotDue { node: first });
     }
-    // A node that has just failed still counts as healthy until its report expires.
+    // Wait at least as long as a report is valid, because a node that has just failed still looks healthy until its
+    // report expires.
     let delay = Duration::from_secs(delay_seconds.into()).max(REPORT_LASTS);
     let images = facts.images(record.history.current);
     for node in preferred {

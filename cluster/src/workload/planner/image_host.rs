@@ -30,7 +30,8 @@ fn is_available(facts: Facts<'_>, node: NodeId) -> bool {
     facts.planner.is_member(node) && facts.silence(node) < ERRAND_UNREPORTED_MAX && facts.may_be_host(node)
 }
 
-/// Whether to replace the image host. A node that is no longer a host would not get the next revision's images.
+/// Whether to replace the image host. It is replaced if its backup failed, or if it is no longer one of the workload's
+/// hosts and so would not get the next revision's images. It is never replaced during a backup or a restore.
 fn should_be_replaced(facts: Facts<'_>, node: NodeId) -> bool {
     let record = facts.record;
     let is_busy = record.backups.run.is_some() || record.restores.current.is_some();
@@ -52,8 +53,8 @@ fn host_with_images(facts: Facts<'_>) -> Option<NodeId> {
         .find(|node| facts.planner.is_member(*node) && images.are_on(*node) && !has_failed(facts, *node))
 }
 
-/// After all servers are lost, no node has the images, and the workload's hosts may be gone. Any node that may run the
-/// workload is suitable, because the other nodes get the images from it.
+/// Chooses a node to restore the images on. After all servers are lost, no node has the images, and the workload's
+/// hosts may be gone. Any node that may run the workload is suitable, because the other nodes get the images from it.
 fn node_for_restore(facts: Facts<'_>) -> Option<NodeId> {
     if !facts.could_all_report() {
         return None;

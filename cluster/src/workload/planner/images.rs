@@ -52,7 +52,7 @@ impl<'a> Images<'a> {
         if let Prepared::Failed { reason } = self.state(node)? { Some(reason) } else { None }
     }
 
-    /// A node's report that it found no source for an image, unless waiting could still help. `hosts` are the
+    /// Returns a node's error if it could not find a source for an image and waiting would not help. `hosts` are the
     /// workload's reachable hosts.
     pub(super) fn missing_source(self, node: NodeId, hosts: &BTreeSet<NodeId>) -> Option<&'a str> {
         let restores = &self.record.restores;
@@ -66,9 +66,9 @@ impl<'a> Images<'a> {
         if !reason.contains(IMAGE_UNREACHABLE) {
             return None;
         }
-        // The first attempt to reach a live node can fail, and its reason is still reported while a retry transfers the
-        // image. The report therefore counts only if no live node could be a source. A node that only pinned the image
-        // reports no preparation.
+        // The first attempt to reach a live node can fail, and that error is still reported while a retry transfers the
+        // image. The error therefore counts only if none of the live nodes could be a source. The node that pinned the
+        // image is checked separately, because it reports no preparation state unless it is also a host.
         let program = &self.record.history.revision(self.revision)?.template.program;
         let pinned_on = program.containers.as_ref()?.pinned_on;
         let is_pinned_elsewhere = pinned_on.is_some_and(|node| !hosts.contains(&node) && self.report(node).is_some());

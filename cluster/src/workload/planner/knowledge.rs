@@ -97,14 +97,14 @@ pub struct Heard {
 pub struct Agreed {
     pub workloads: BTreeMap<Name, WorkloadRecord>,
     pub nodes: BTreeMap<NodeId, NodeFacts>,
-    /// Whether the format level lets a strict workload on one node run without a lease, and others have spares.
+    /// Whether the format level supports spares, and strict workloads that run on one node without a lease.
     #[doc(hidden)]
     #[serde(default, with = "Since::<3>")]
     pub allows_strict_placement: bool,
     #[doc(hidden)]
     #[serde(default, with = "Since::<3>")]
     pub controls: BTreeSet<NodeId>,
-    /// The relays that no other node has reached yet.
+    /// The relays that have not yet been reached by any other node.
     #[doc(hidden)]
     #[serde(default, with = "Since::<3>")]
     pub pending: BTreeSet<NodeId>,
@@ -116,7 +116,7 @@ pub struct Agreed {
     #[doc(hidden)]
     #[serde(default, with = "Since::<4>")]
     pub vacant: BTreeSet<NodeId>,
-    /// The voters whose hosts an operator has declared off.
+    /// The voters whose hosts an operator has marked as lost (`--off`).
     #[doc(hidden)]
     #[serde(default, with = "Since::<4>")]
     pub switched_off: BTreeSet<NodeId>,
@@ -124,7 +124,7 @@ pub struct Agreed {
     #[doc(hidden)]
     #[serde(default, with = "Since::<4>")]
     pub allows_giving_up: bool,
-    /// What each workload's timeline knows, or `None` if the format level has no timelines.
+    /// A summary of each workload's timeline, or `None` if the format level has no timelines.
     #[doc(hidden)]
     #[serde(default, with = "Since::<5>")]
     pub timelines: Option<BTreeMap<Name, TimelineSummary>>,
@@ -139,7 +139,7 @@ pub struct NodeFacts {
     pub may_run: bool,
     /// Whether the node's replicas must move to other nodes.
     pub is_drained: bool,
-    /// Whether it is a relay that stays in service.
+    /// Whether the node is a relay that is not draining.
     pub may_vote: bool,
 }
 
@@ -340,8 +340,8 @@ impl Planner {
         self.is_heard(now, relay) && self.is_reached_by_nodes(relay)
     }
 
-    /// The relays from which a complete voter set is chosen. Relays that nodes cannot reach are included only to fill
-    /// the minimum set, whose other voters may still form a majority.
+    /// Returns the relays from which a complete voter set is chosen. Relays that nodes cannot reach are included only
+    /// if they are needed to reach the minimum number of voters. The reachable voters may still form a majority.
     pub(super) fn relays_for_new_voters(&self, is_wanted: impl Fn(NodeId) -> bool) -> Vec<Relay<'_>> {
         let mut relays = self.relays_in_service(is_wanted);
         let reached = relays.iter().filter(|relay| self.is_reached_by_nodes(relay.id)).count();

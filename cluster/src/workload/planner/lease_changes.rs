@@ -37,7 +37,8 @@ fn lease_after_stop(facts: Facts<'_>, node: NodeId) -> Answer {
     } else if facts.is_heard(node) {
         Answer::Wait(Reason::ReplicaMayStillRun { node })
     } else {
-        // Proving that the replica stopped may take a long time, so plan the workload as if it had several replicas.
+        // The node is unreachable, so proving that its replica stopped may take a long time. Let the later concerns run
+        // in the meantime, as they would for a workload with several replicas.
         Answer::NotYet(Reason::ReplicaMayStillRun { node })
     }
 }
@@ -51,7 +52,8 @@ fn may_keep_replica(facts: Facts<'_>, node: NodeId) -> bool {
     facts.may_stay(node) && (record.unleased == Some(node) || may_be_placed_as_strict)
 }
 
-/// The replica keeps serving under the new lease, so its voters must be reachable immediately.
+/// Gives a running replica a lease without restarting it. This waits until enough voters are reachable, because the
+/// replica needs their promises immediately to keep serving.
 fn lease_in_place(facts: Facts<'_>, node: NodeId) -> Answer {
     let record = facts.record;
     let is_at_rest =
@@ -106,9 +108,10 @@ pub(super) fn confirm_new_lease(facts: Facts<'_>) -> Answer {
     }
 }
 
-/// Ends the lease of a workload that lists a single node. A voter that knows the policy gives no new promise to a node
-/// that is not a candidate, but it does renew the promise of a node that is stopping. An expired promise therefore
-/// proves nothing, but a new promise does.
+/// Ends the lease of a workload that lists a single node, once the voters' reports show that no other node can be
+/// running it. An expired promise to another node does not prove that, because a voter still renews the promise of a
+/// node that is stopping. A new promise to the listed node does, because a voter that knows the policy never gives a
+/// new promise to a node that is not a candidate.
 pub(super) fn end_lease_on_only_node(facts: Facts<'_>) -> Answer {
     let Facts { planner, record, .. } = facts;
     if !record.has_lease() || !record.is_wanted() {
@@ -119,8 +122,8 @@ pub(super) fn end_lease_on_only_node(facts: Facts<'_>) -> Answer {
     let is_closed_to_others = record.lease.candidates == [only]
         && record.lease.admits(only)
         && facts.does_majority_show(|vote| vote.holder.is_none_or(is_own_replica));
-    // A node that is cut off from the control nodes would lose its voters without learning that it no longer needs
-    // them.
+    // The node must be reachable. If it were cut off from the control nodes, it would lose its voters without learning
+    // that it no longer needs them, and would stop its replica.
     if facts.is_live_host(only) && is_closed_to_others {
         Answer::Change(Change::Placed(vec![only]))
     } else {
@@ -139,7 +142,7 @@ pub(super) fn end_lease_for_placements(facts: Facts<'_>) -> Answer {
     if runner.is_none() && !facts.is_policy_as_old_as(record.lease.terms.duration + ONLY_NODE_WAITS) {
         return Answer::NotYet(Reason::NoNodeForPlacements);
     }
-    // A replica on a node that is no longer allowed keeps running until another replica serves.
+    // Keep the running replica even if its node is no longer allowed, because it must run until another replica serves.
     let mut nodes: Vec<NodeId> = runner.into_iter().collect();
     let missing = facts.desired_replicas().saturating_sub(nodes.len());
     let others = node_choice::ready_nodes(facts, &nodes, missing);

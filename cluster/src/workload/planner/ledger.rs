@@ -17,13 +17,14 @@ const EQUAL_WITHIN_PERCENT: u64 = 5;
 /// to one host.
 const REPLICA_WEIGHT: Amount = Amount { memory_bytes: 128 << 20, cpu_percent: 10 };
 
-/// The assumed utilization of a host that reports no figures, so that it gets neither all replicas nor none.
+/// The assumed utilization of a host that does not report its usage. A medium value keeps that host from always or
+/// never being chosen.
 const UNKNOWN_PERCENT: u64 = 50;
 
 /// The resources that replicas use on each host, including replicas that are about to start.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Ledger {
-    /// Each host's report, and the sum of the claims on it.
+    /// Each host's reported capacity, and the total resources that its replicas claim.
     hosts: BTreeMap<NodeId, (Capacity, Claim)>,
     bookings: BTreeMap<Name, Booking>,
     /// The hosts that count as over capacity for every replica, because of their disks.
@@ -107,13 +108,14 @@ impl Ledger {
         let (reported, all) = self.hosts.get(&node)?;
         let own = self.bookings.get(name).and_then(|booking| booking.claims.get(&node)).copied().unwrap_or_default();
         let others = all.with(own, u64::saturating_sub);
-        // A replica's usage includes its cached files, but the host's usage does not. The limits are therefore used as
-        // a lower bound.
+        // Subtracting a replica's usage can give too low a result, because that usage includes cached files and the
+        // host's usage does not. The other replicas' limits are therefore used as a lower bound.
         let taken = reported.taken.minus(own.used).plus(others.unused).with(others.limit, u64::max);
         Some((Capacity { taken, ..*reported }, others.replicas))
     }
 
-    /// For a takeover from a `lost` node, this also counts the other replicas that would move here, in name order.
+    /// Computes how well one more replica would fit on a node. For a takeover from a `lost` node, this also counts the
+    /// other replicas that would move here, if their workloads come earlier in name order.
     fn fit(&self, name: &Name, node: NodeId, lost: Option<NodeId>) -> Fit {
         let has_disk_problem = self.disk_problems.contains(&node);
         let Some((mut host, replicas)) = self.host(name, node) else {

@@ -14,8 +14,9 @@ use crate::{
     },
 };
 
-/// No node can hold such a lease once the last promise has expired. A candidate must also have been reporting for that
-/// long, because after a restore it may know a different voter set.
+/// Replaces the voters, or ends the lease, if too few voters remain for a majority. This waits until the last promise
+/// has expired, after which the lease cannot be held. A candidate must also have been reporting for that long, because
+/// after a cluster restore it may have been using a different voter set.
 pub(super) fn replace_lost_voters(facts: Facts<'_>) -> Answer {
     let Facts { planner, record, .. } = facts;
     let voters_left = record.lease.voters.iter().filter(|voter| planner.is_member(voter.relay())).count();
@@ -44,19 +45,22 @@ pub(super) fn replace_lost_voters(facts: Facts<'_>) -> Answer {
     if planner.has_relays_for_lease() || !planner.agreed.allows_giving_up {
         return Answer::NotYet(Reason::TooFewRelays);
     }
-    // An unreachable candidate needs no proof, because its keeper has stopped the replica by now.
+    // An unreachable candidate does not have to prove that its replica has stopped, because the lease has expired and
+    // its keeper (the watchdog process) has stopped the replica by now.
     abandon_lease(facts, candidates.into_iter().filter(|node| facts.is_heard(*node)).collect())
 }
 
-/// Whether the operator has declared so many voters off that no majority can give another promise.
+/// Whether the operator has marked so many voters as lost (`--off`) that the remaining voters cannot form a majority.
 fn is_majority_switched_off(facts: Facts<'_>) -> bool {
     let lease = &facts.record.lease;
     let switched_off = &facts.planner.agreed.switched_off;
     lease.voters.iter().filter(|voter| !switched_off.contains(&voter.relay())).count() < lease.majority()
 }
 
-/// Whether only reachable candidates can still run a replica on old promises. If so, their own proofs replace the wait.
-/// Any other node may have been a candidate when it last contacted a control node, so it must have reported since.
+/// Whether every node that could still be running a replica on old promises is a reachable candidate. If so, the leader
+/// need not wait for the promises to expire, because each candidate can confirm its own stop. A node that is not a
+/// candidate now may have been one when it last contacted a control node, so it must have reported since the last
+/// policy change, without a replica.
 fn is_every_host_accounted_for(facts: Facts<'_>) -> bool {
     let Facts { planner, name, record, .. } = facts;
     let Some(progress) = planner.progress.get(name) else { return false };

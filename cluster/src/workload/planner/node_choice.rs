@@ -23,8 +23,8 @@ pub(super) fn ready_nodes(facts: Facts<'_>, taken: &[NodeId], count: usize) -> V
     best_nodes(facts, taken, count, |node| images.are_on(node))
 }
 
-/// The accepted nodes that could run another replica, in the operator's order if there is one. Otherwise, nodes are
-/// ranked by how few replicas share their failure domain, and then by free capacity.
+/// Returns the best nodes that could run another replica and that pass `accepts`, in the operator's order if there is
+/// one. Otherwise, nodes are ranked by how few replicas share their failure domain, and then by free capacity.
 pub(super) fn best_nodes(
     facts: Facts<'_>,
     taken: &[NodeId],
@@ -62,7 +62,8 @@ pub(super) fn best_node(facts: Facts<'_>, taken: &[NodeId]) -> Option<NodeId> {
     ready_nodes(facts, taken, 1).pop().or_else(|| best_nodes(facts, taken, 1, |_| true).pop())
 }
 
-/// The node that would get a replica if another node were lost. A node that is stopping one comes last.
+/// The node that would get a replica if another node were lost. A node that is still stopping a replica is the last
+/// choice.
 pub(super) fn next_node(facts: Facts<'_>) -> Option<NodeId> {
     let placed: Vec<NodeId> = facts.record.placements.keys().copied().collect();
     if let Some(node) = best_node(facts, &placed) {

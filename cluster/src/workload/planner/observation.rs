@@ -64,7 +64,8 @@ fn observe_policy(facts: Facts<'_>) -> Progress {
         Some(known) if known.revision == revision => *known,
         _ => Progress { revision, since: now, stored_since: None },
     };
-    // The chosen node cannot start until the last replica has stopped, which may take its full stop timeout.
+    // Do not start the chosen node's timeout yet. That node cannot start until the previous replica has stopped, which
+    // may take its full stop timeout.
     if let Wanted::OnlyOn(chosen) = record.lease.wanted
         && record.spec.policy.mode().needs_lease()
         && facts.runner().is_some_and(|runner| runner != chosen)
@@ -113,7 +114,8 @@ fn observe_replicas(facts: Facts<'_>) -> Option<SeenReplicas> {
     }
 
     let is_down = facts.staying().all(|node| idle.contains_key(&node));
-    // If no replica is serving, the program itself may have been at fault, and any node is better than none.
+    // How long to avoid a node on which the program failed. The time is shorter if no replica is serving, because the
+    // program may have been at fault rather than the node, and a retry on any node is better than staying down.
     let avoided_for = if !is_down {
         FAILED_FOR
     } else if facts.staying().all(|node| facts.is_lost(node)) {

@@ -46,7 +46,8 @@ pub(super) fn stop_surplus_replica(facts: Facts<'_>) -> Answer {
     if has_surplus { Answer::NotYet(Reason::SurplusStillNeeded) } else { Answer::Nothing }
 }
 
-/// Does not apply to a strict workload, which gets a new replica only once none of its other replicas can be running.
+/// Places replicas until there are enough. This skips strict workloads, which get a new replica only once all their
+/// other replicas are proven to have stopped.
 pub(super) fn place_missing_replicas(facts: Facts<'_>) -> Answer {
     if !facts.may_overlap() {
         return Answer::Nothing;
@@ -70,7 +71,8 @@ pub(super) fn place_missing_replicas(facts: Facts<'_>) -> Answer {
     }
 }
 
-/// Whether the first replicas wait for the best nodes, so that the fastest pull does not decide where they run.
+/// Whether to delay the first replicas until the best nodes have the images. Otherwise, they would run on whichever
+/// nodes pull fastest.
 fn awaits_best_nodes(facts: Facts<'_>) -> bool {
     let record = facts.record;
     if !record.needs_preparation() || !record.placements.is_empty() || !facts.waits_for_optional_nodes() {
@@ -96,7 +98,8 @@ fn least_needed_replica(facts: Facts<'_>) -> Option<NodeId> {
     let could_stop = |node: &NodeId| {
         let is_fit = replicas.fit.contains(node);
         if !replicas.serving.contains(node) {
-            // An eligible replica that is starting is meant to replace another, unless its revision was abandoned.
+            // Keep an eligible replica that is still starting, because it is meant to replace another replica. The
+            // exception is a replica whose revision was abandoned.
             let is_abandoned = record.history.is_abandoned(record.revision_on(*node));
             !is_fit || is_abandoned && facts.is_heard(*node)
         } else if is_extra(*node) {
@@ -109,7 +112,8 @@ fn least_needed_replica(facts: Facts<'_>) -> Option<NodeId> {
     stoppable.max_by_key(|node| rate_replica(facts, &replicas, *node))
 }
 
-/// Whether a restarted replica must not take the place of one that still waits for its restart.
+/// Whether this node's replica has restarted but is on trial or has failed. Such a replica must not displace a replica
+/// that has not restarted yet.
 fn is_unproven_restart(facts: Facts<'_>, node: NodeId) -> bool {
     let record = facts.record;
     (record.restart_state() == Some(&RestartState::Proving) || has_halted_restart(record, node))

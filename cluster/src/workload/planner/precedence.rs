@@ -30,7 +30,8 @@ const CONCERNS: &[(&str, Concern)] = &[
     ("data-failover", promotions::begin_automatic_promotion),
     ("data-standby", data::choose_standby),
     ("data-blockers", data::clear_way_for_owner),
-    // The backup host for a workload without data. A workload that is missing its images waits in the later concerns.
+    // The backup host for a workload without data. This comes early, because a workload that is missing its images
+    // waits in a later concern and would never reach this one.
     ("image-host", image_host::choose_image_host),
     // Replicas that may be running although the log does not list them.
     ("stand-ins", spares::settle_spares),
@@ -80,7 +81,7 @@ pub(super) fn decide(facts: Facts<'_>) -> Decision {
 
 /// Why a change may not be made now, regardless of which concern requested it.
 fn veto(facts: Facts<'_>, change: &Change) -> Option<Reason> {
-    // While the data's owner is undecided, start nothing that would run a program.
+    // While the data's owner is uncertain, allow only changes that do not start a program.
     let runs_no_program = matches!(
         change,
         Change::Data { .. }
@@ -96,7 +97,8 @@ fn veto(facts: Facts<'_>, change: &Change) -> Option<Reason> {
     if facts.is_owner_uncertain() && !runs_no_program {
         return Some(Reason::OwnerInQuestion);
     }
-    // While a replica may outlast its new lease, expired promises do not prove that it has stopped.
+    // Until the node confirms a lease that was added to its running replica, that replica may outlive the lease.
+    // Expired promises then do not prove that it has stopped.
     let node = facts.record.unconfirmed()?;
     let relies_on_its_stop = match change {
         Change::StopProved { .. } => true,

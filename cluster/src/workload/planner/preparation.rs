@@ -1,6 +1,6 @@
 //! Decides which nodes pull images in advance, and which changes wait for them.
 //!
-//! A replica is never stopped in favor of a replica that could not start immediately (AV-5, AV-12).
+//! A replica is stopped only if its replacement could start immediately (AV-5, AV-12).
 
 use std::collections::BTreeSet;
 
@@ -47,7 +47,8 @@ pub(super) fn choose_image_nodes(facts: Facts<'_>) -> Answer {
     if record.has_lease() || !record.needs_preparation() {
         return Answer::Nothing;
     }
-    // A strict workload that is getting a lease needs standbys only in order to leave an unlisted node.
+    // A strict workload that is getting a lease needs standbys only if it has to move off a node that is no longer
+    // listed.
     if !facts.may_overlap() && only_node::chosen_node(facts).is_none() && !lease_changes::awaits_successor(facts) {
         return Answer::Nothing;
     }
@@ -79,7 +80,8 @@ pub(super) fn choose_image_nodes(facts: Facts<'_>) -> Answer {
         wanted.extend(node_choice::best_nodes(facts, &taken, to_add, is_usable));
     }
 
-    // The nodes may have filled up since they were chosen. The last node is dropped in the next round.
+    // If all chosen nodes have run out of capacity since they were chosen, put a node with capacity first. The next
+    // round then drops the last node as surplus.
     let has_capacity = |node: NodeId| is_usable(node) && planner.ledger.has_capacity(name, node, None);
     if record.spec.order().is_empty()
         && wanted.len() < most
@@ -92,7 +94,7 @@ pub(super) fn choose_image_nodes(facts: Facts<'_>) -> Answer {
     if wanted == record.standbys { Answer::Nothing } else { Answer::Change(Change::Standbys(wanted)) }
 }
 
-/// The listed nodes that come before the last one with a replica, if the workload fails back.
+/// If the workload fails back, returns the nodes that come earlier in its node list than the last node with a replica.
 fn preferred_nodes(facts: Facts<'_>) -> &[NodeId] {
     let spec = &facts.record.spec;
     if spec.policy.failback_delay_seconds.is_none() {
@@ -117,12 +119,14 @@ pub(super) fn judge_images(facts: Facts<'_>, rollout: &Rollout) -> Option<Rollou
     // A node that only has a copy of the data cannot run the replica.
     let able: Vec<NodeId> = hosts.iter().copied().filter(|node| record.may_use_data_on(*node)).collect();
 
-    // A rollout that has already replaced the previous revision waits for a missing image, which a restore may provide.
+    // A missing image fails the rollout only while the previous revision is still running (held). Once that revision
+    // has been replaced, the rollout waits instead, because a restore may provide the image.
     let failure = |node: NodeId| match images.failure(node) {
         None if is_held => images.missing_source(node, &hosts),
         failure => failure,
     };
-    // If no replica is running, any single node is enough. Otherwise, each node with a replica needs the images.
+    // If no replica is running, the rollout fails only if preparation fails on every node. Otherwise, it fails if any
+    // node with a replica cannot get the images.
     let is_refused = |node: &NodeId| failure(*node).is_some();
     let refused = if updated.is_empty() && able.iter().all(is_refused) {
         able.first().copied()
@@ -139,7 +143,7 @@ pub(super) fn judge_images(facts: Facts<'_>, rollout: &Rollout) -> Option<Rollou
     }
 
     let can_begin = if updated.is_empty() {
-        // A new leader may not know about the running replica yet.
+        // Wait for all reports first, because a new leader may not know about a running replica yet.
         facts.could_all_report() && facts.unreachable_holder().is_none() && able.iter().any(|node| images.are_on(*node))
     } else {
         updated.iter().all(|node| images.are_on(*node))

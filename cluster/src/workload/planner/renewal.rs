@@ -13,7 +13,8 @@ use crate::{
     workload::{change::Change, container::original::OriginalState, rollout::RestartState},
 };
 
-/// If the policy allows a surge, the new replica serves before the old one stops. Otherwise it is replaced in place.
+/// Replaces outdated replicas. If the policy allows a surge, the new replica serves before the old replica stops.
+/// Otherwise, the replica is replaced in place.
 pub(super) fn replace_outdated_replica(facts: Facts<'_>) -> Answer {
     let record = facts.record;
     if record.history.held.is_some() || lease_changes::awaits_successor(facts) {
@@ -75,7 +76,8 @@ fn awaits_free_node(facts: Facts<'_>) -> bool {
     let images = facts.images(record.history.current);
     let is_node_pulling =
         facts.waits_for_optional_nodes() && record.standbys.iter().any(|node| images.are_coming_to(*node));
-    // An original that is the only replica keeps running as long as another node may become available (AV-11).
+    // If the only replica is the adopted container or project, do not replace it in place as long as another node may
+    // become available (AV-11).
     let keeps_original = record.spec.policy.replicas == 1
         && record.spec.on.len() != 1
         && record.unleased.is_none()
@@ -109,7 +111,8 @@ fn choose_replica_to_renew(facts: Facts<'_>, replicas: &Replicas) -> Option<Node
 
     let mut renewable = Vec::new();
     for &node in &replicas.staying {
-        // A node that has not reported yet, for example after an election, may still be serving.
+        // Skip a node that has not reported yet, for example after an election, because its replica may still be
+        // serving.
         if !record.is_outdated(node) || !facts.is_heard(node) || !images.are_on(node) {
             continue;
         }
@@ -121,8 +124,8 @@ fn choose_replica_to_renew(facts: Facts<'_>, replicas: &Replicas) -> Option<Node
         }
     }
     renewable.into_iter().max_by_key(|&node| {
-        // A repeated restart begins with a replica that the previous restart already replaced, so the others stay
-        // untouched.
+        // A repeated restart begins with a replica that the previous restart already replaced. If the restart fails
+        // again, the other replicas then stay untouched.
         let last_restart = if record.restart_state().is_some() { Some(oldest_version(record, node)) } else { None };
         (has_restarted(node), is_abandoned(node), !serves(node), last_restart, Reverse(node))
     })

@@ -23,8 +23,9 @@ impl Replicas {
         let is_only = staying.len() == 1 && facts.desired_replicas() == 1;
         let has_surplus = staying.len() > facts.desired_replicas();
         let is_fit = |node: NodeId| {
-            // If no replica is serving, a running replica may just be slow, so it stays fit. A sole replica gets a
-            // second replica alongside it, and both stay until one of them serves.
+            // If no replica is serving, a replica that has not come up may just be slow, so it stays fit unless it
+            // keeps failing. The exception is a sole replica: it counts as unfit so that a second replica starts
+            // alongside it, and both stay until one of them serves.
             let fails = facts.has_failed_on(node) && (!serving.is_empty() || is_only || facts.keeps_failing(node));
             let is_needless = has_surplus && has_halted_restart(facts.record, node);
             facts.may_stay(node) && !facts.is_lost(node) && !is_stranded(facts, node) && !fails && !is_needless
@@ -34,7 +35,8 @@ impl Replicas {
     }
 }
 
-/// Whether a replica is not serving, and its node has been unable to start another for too long.
+/// Whether a replica has not been serving for too long, and its node cannot start a new replica because its engine or
+/// the images are unavailable.
 fn is_stranded(facts: Facts<'_>, node: NodeId) -> bool {
     let idle_since = facts.planner.replicas.get(facts.name).and_then(|seen| seen.idle.get(&node));
     idle_since.is_some_and(|since| facts.time_since(*since) >= ENGINE_WAIT)

@@ -1,7 +1,8 @@
 //! Plans the next step of a rollout: starting it, proving its revision, failing it, or finishing it.
 //!
 //! The rollout itself is stored in the log, and each node times the trial of its own replica. The leader tracks only
-//! how long the rollout has made no progress, so an election can delay the end of a rollout but never cause it (AV-25).
+//! how long the rollout has been stalled. An election resets that timer, so it can delay the end of a rollout but never
+//! cause it (AV-25).
 
 use core::time::Duration;
 
@@ -78,7 +79,8 @@ fn find_failed_replica(record: &WorkloadRecord, rollout: &Rollout, conditions: &
     Some(RolloutStep::ReplicaFailed { node, failure: Box::new(failure.clone().bounded()) })
 }
 
-/// The error rate can fail a revision only during its trial, and only if there is a proven revision to roll back to.
+/// Returns a failure if the replica on trial has a high error rate. This applies only during the trial, and only if
+/// there is a proven revision to roll back to.
 fn find_error_responses(facts: Facts<'_>, rollout: &Rollout) -> Option<RolloutStep> {
     if rollout.state != RolloutState::Proving || rollout.fallback.is_none() {
         return None;
@@ -99,8 +101,8 @@ fn find_proven_revision(record: &WorkloadRecord, conditions: &Conditions<'_>) ->
         if *revision == history.current { !record.is_command_due() } else { history.last_proven().is_none() }
     };
     let revisions = conditions.nodes().filter(has_proved).map(|node| record.revision_on(node));
-    // Prove the earlier revision first, so that the current revision has a rollback target while its other replicas
-    // follow.
+    // If both revisions are ready to be proven, prove the earlier one first, so that there is a rollback target while
+    // the current revision reaches the other replicas.
     revisions.filter(needs_proof).min().map(RolloutStep::Proven)
 }
 

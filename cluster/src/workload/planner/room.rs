@@ -58,7 +58,8 @@ pub(super) fn booking(facts: Facts<'_>, change: Option<&Change>) -> Booking {
     let holder = expected_holder(facts, candidates);
     hosts.extend(facts.staying());
     hosts.extend(holder);
-    // Containers are placed only after their pull, which may take minutes.
+    // Also reserve capacity on the standbys that will get the missing replicas, because containers are placed only
+    // after their image pull, which may take minutes.
     let unplaced = facts.desired_replicas().saturating_sub(hosts.len());
     hosts.extend(standbys.iter().take(unplaced));
 

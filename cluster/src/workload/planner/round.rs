@@ -19,7 +19,7 @@ use crate::{
     },
 };
 
-/// The decision for each workload on which some concern has work.
+/// Returns a decision for each workload that has pending work.
 pub(super) fn decide_all(planner: &mut Planner, now: MonotonicTime) -> BTreeMap<Name, Decision> {
     planner.ledger = room::new_ledger(planner, now);
     planner.spare_voters = spares::best_voters(planner, now);
@@ -104,7 +104,8 @@ fn limit_starts(planner: &mut Planner, now: MonotonicTime, decisions: &mut BTree
     }
 }
 
-/// Whether a change starts replicas, and may be delayed. Restarts and rollbacks may not.
+/// Whether a change starts replicas and is subject to the limit on concurrent starts. Restarts and rollbacks are
+/// exempt.
 fn is_throttled(record: &WorkloadRecord, change: &Change) -> bool {
     if record.history.rollout().is_some_and(|rollout| rollout.state == RolloutState::RollingBack) {
         return false;

@@ -1,8 +1,8 @@
 //! Chooses the spares, which replace lost replicas while there is no leader, and handles spares that have taken over.
 //!
-//! A spare may have taken over without the leader's knowledge. It is therefore removed only with proof that it runs
-//! nothing, either from its own report or from a majority of its voters. Any other spare becomes a placement, and is
-//! kept or stopped like any replica.
+//! A spare may have taken over without the leader's knowledge. It is therefore removed only with proof that it is not
+//! running a replica, either from its own report or from a majority of its voters. Without that proof, the spare
+//! becomes a placement, and is kept or stopped like any replica.
 
 use std::collections::BTreeSet;
 
@@ -19,7 +19,8 @@ use crate::{
     },
 };
 
-/// Removes the spares that have left, and converts a spare that is or may be running a replica into a placement.
+/// Removes the dismissed spares that are proven to be idle, and converts a spare that is or may be running a replica
+/// into a placement.
 pub(super) fn settle_spares(facts: Facts<'_>) -> Answer {
     let record = facts.record;
     let spares = &record.spares.nodes;
@@ -32,7 +33,8 @@ pub(super) fn settle_spares(facts: Facts<'_>) -> Answer {
     if let Some(spare) = spares.iter().find(|spare| may_run_replica(facts, spare)) {
         return Answer::Change(Change::Spares(SpareStep::Placed(spare.node)));
     }
-    // The proofs for a stop and for a lease look only at placements, so they have to wait until no spare is left.
+    // The proofs that precede a stop or a new lease consider only placements, so block the later concerns until all
+    // spares are gone.
     match spares.first() {
         Some(spare) if !record.may_have_spares() => Answer::Wait(Reason::SpareMayRun { node: spare.node }),
         _ => Answer::Nothing,
@@ -50,8 +52,8 @@ fn may_run_replica(facts: Facts<'_>, spare: &SpareRecord) -> bool {
         }
         return facts.silence(node) >= REPORT_LASTS && do_most_voters_show(facts, |votes| votes.voted.contains(&node));
     }
-    // Returning voters can still prove that an unreachable spare runs nothing. That is no longer possible once it is a
-    // placement.
+    // If the spare and its voters are unreachable, wait for the voters to return, because they may be able to prove
+    // that the spare never took over. That proof is no longer accepted once the spare is a placement.
     let awaits_voters = planner.is_member(node)
         && !facts.is_heard(node)
         && !do_most_voters_show(facts, |votes| votes.revision >= revision);
@@ -85,7 +87,8 @@ pub(super) fn name_spares(facts: Facts<'_>) -> Answer {
         if facts.silence(node) < REPORT_LASTS {
             return Answer::NotYet(Reason::NoReport { node });
         }
-        // A spare that may be serving connections keeps its links until more is known.
+        // Keep an unreachable spare that may have taken over. Dismissing it would remove its links while it may be
+        // serving connections.
         if planner.is_member(node) && !facts.is_gone(node) && !was_never_elected(facts, node) {
             doubtful.push(node);
         }
@@ -114,8 +117,8 @@ pub(super) fn best_voters(planner: &Planner, now: MonotonicTime) -> BTreeSet<Nod
     voters::choose(&relays).iter().map(|relay| relay.id).collect_set()
 }
 
-/// Whether the current voters are as good as the best set. If too few relays are eligible, the voters stay as long as
-/// they are members.
+/// Whether the current voters are as good as the best set. If there are too few eligible relays for a new set, the
+/// current voters are good enough as long as they are all cluster members.
 fn are_voters_good_enough(facts: Facts<'_>) -> bool {
     let planner = facts.planner;
     let present = &facts.record.spares.voters;
@@ -129,8 +132,8 @@ fn are_voters_good_enough(facts: Facts<'_>) -> bool {
     fit.len() == present.len() && voters::are_as_good(&fit, &best)
 }
 
-/// If the nodes are ordered, returns the first free nodes. Otherwise, keeps the current spares unless the first spare
-/// has filled up.
+/// Chooses up to `count` spares. If the nodes are ordered, these are the first free nodes. Otherwise, the current
+/// spares are kept, unless the first spare has run out of capacity.
 fn best_spares(facts: Facts<'_>, present: &[NodeId], count: usize) -> Vec<NodeId> {
     let Facts { planner, name, record, .. } = facts;
     let images = facts.images(record.spare_revision());
@@ -148,8 +151,8 @@ fn best_spares(facts: Facts<'_>, present: &[NodeId], count: usize) -> Vec<NodeId
 
     let mut nodes: Vec<NodeId> = present.iter().copied().filter(|node| is_ready(*node)).take(count).collect();
     let mut taken: Vec<NodeId> = facts.staying().collect();
-    // The first spare takes over first, so it needs capacity in addition to the other replicas that would come from the
-    // same host.
+    // The first spare takes over first. It needs capacity for this replica, and also for the other workloads' replicas
+    // that it would take over from the same lost host.
     let lost = taken.first().copied();
     let has_capacity = |node: NodeId| is_ready(node) && planner.ledger.has_capacity(name, node, lost);
     let needs_new_first = nodes.first().is_none_or(|first| !has_capacity(*first) && facts.has_cooled_down());

@@ -4,7 +4,8 @@
 use super::{answer::Answer, facts::Facts, only_node, reason::Reason, voter_changes};
 use crate::workload::{change::Change, spec::mode::Scheduling};
 
-/// Always decides for a stopped workload, so later concerns see only workloads that should run.
+/// Plans a workload that should be stopped. This always returns a change or a wait for such a workload, so later
+/// concerns see only workloads that should run.
 pub(super) fn prove_stop(facts: Facts<'_>) -> Answer {
     if facts.record.is_wanted() {
         return Answer::Nothing;
@@ -23,7 +24,8 @@ fn stop_with_lease(facts: Facts<'_>) -> Answer {
         }
         return Answer::Wait(Reason::PromisesStillRun);
     }
-    // A relay that is being demoted to a plain node waits until it is no longer a voter.
+    // Replace retiring voters even though the workload is stopped, because a relay cannot be demoted to a plain node
+    // while it is a voter.
     if record.lease.voters.iter().any(|voter| facts.planner.is_retiring(voter.relay())) {
         return match voter_changes::change_one_voter(facts) {
             Answer::Change(change) => Answer::Change(change),

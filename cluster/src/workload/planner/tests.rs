@@ -258,8 +258,8 @@ fn voters_confirm_a_stop_and_a_targeted_start_falls_back_to_any_node() {
     assert_eq!(fleet.after(1, &[], 2, HELD), Some(Change::AnyNode));
 }
 
-// However often the preferred node fails, its workload moves four times an hour at most.
-// AV-23, with `failed_failback_is_retried` and `workload_fails_back_to_the_preferred_node`.
+// No matter how often the preferred node fails, its workload moves at most four times an hour. AV-23, with
+// `failed_failback_is_retried` and `workload_fails_back_to_the_preferred_node`.
 #[test]
 fn flapping_node_causes_few_moves_at_any_fault_period() {
     for period in [30, 50, 130, 600, 1_000] {

@@ -1,4 +1,4 @@
-//! Compares the nodes' reports with the replicas that each workload's timeline knows.
+//! Compares the nodes' reports with the replicas that are recorded in each workload's timeline.
 //!
 //! A node is trusted only about a replica that the log or a majority of the voters has assigned to it. The times come
 //! from the reports, so they do not depend on when the leader notices a change.
@@ -72,8 +72,8 @@ fn running<'a>(report: &'a WorkloadReport, name: &Name) -> Option<&'a RunningRep
     report.replicas.get(name)?.running.as_ref()
 }
 
-/// Whether the node's next report, or its absence, is needed to tell what happened to its replica. A failover is often
-/// faster than the interval between two reports.
+/// Whether it is too early to tell what happened to a node's replica. A failover is often faster than the interval
+/// between two reports, so the leader has to wait for the node's next report, or for that report to be missed.
 fn is_fate_unknown(facts: Facts<'_>, node: NodeId, known: &KnownReplica) -> bool {
     let Some(report) = facts.planner.last_report(node) else { return true };
     let runner = facts.planner.runners.get(facts.name);
@@ -126,7 +126,8 @@ fn departure(name: &Name, node: NodeId, known: &KnownReplica, report: &WorkloadR
     }
 }
 
-/// A move of data has an outcome in the log, so it needs no observation.
+/// Whether the pending move to this node has been abandoned. This ignores moves of workloads with data, because the log
+/// already records their outcome.
 fn is_move_abandoned(facts: Facts<'_>, to: NodeId) -> bool {
     let record = facts.record;
     let is_planned = record.moves_to == Some(to)

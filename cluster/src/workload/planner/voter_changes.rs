@@ -61,7 +61,8 @@ fn choose_voter_change(facts: Facts<'_>) -> Answer {
 
     let has_other_relay = usable.iter().any(|relay| !present.contains(&relay.id));
     let lease = Voters { present, fit, working: working_voters(facts), best };
-    // An even number of voters needs one more vote than the odd number below it, so it is only an intermediate step.
+    // Prefer an odd number of voters. An even number needs one more vote for a majority than the odd number below it,
+    // so it is only an intermediate step.
     if lease.present.len().is_multiple_of(2)
         && let Some(idle) = idle_voter(&lease, has_other_relay)
     {
@@ -70,8 +71,9 @@ fn choose_voter_change(facts: Facts<'_>) -> Answer {
     if lease.present.len() <= lease.best.len().max(VOTERS_MIN) { add_voter(&lease) } else { remove_voter(&lease) }
 }
 
-/// Chooses a voter that is not working. Replacing a fit voter would count as a repair, so a fit voter is removed first
-/// as long as another relay can be tried in its place.
+/// Chooses a voter to remove from those that are not working. If another relay is available, a fit voter is removed
+/// first, so that the repair continues with the other relay. Removing an unfit voter instead would end the repair, and
+/// keep a voter that the holder cannot reach.
 fn idle_voter(lease: &Voters<'_>, has_other_relay: bool) -> Option<NodeId> {
     let idle: Vec<NodeId> = lease.present.iter().copied().filter(|relay| !lease.working.contains(relay)).collect();
     let first_choice = idle.iter().find(|relay| voters::contains(&lease.fit, **relay) == has_other_relay);
@@ -82,7 +84,8 @@ fn add_voter(lease: &Voters<'_>) -> Answer {
     let Some(next) = lease.best.iter().find(|relay| !lease.present.contains(&relay.id)) else {
         return if lease.need_repair() { Answer::NotYet(Reason::NoRelayToVote) } else { Answer::Nothing };
     };
-    // An optional improvement must not depend on a relay that the holder has never contacted.
+    // Adding a voter may raise the majority. Unless this is a repair, the voters that already work must suffice for the
+    // new majority, because the holder has never contacted the new relay and may not reach it.
     if lease.need_repair() || lease.working.len() >= voters::majority(lease.present.len() + 1) {
         Answer::Change(Change::VoterAdded(VoterId::of(next.id)))
     } else {
@@ -97,7 +100,7 @@ fn remove_voter(lease: &Voters<'_>) -> Answer {
         (voters::contains(&lease.fit, *relay), lease.working.contains(relay), voters::rank(&others))
     });
     let Some(leaving) = least_useful else { return Answer::Nothing };
-    // An optional improvement removes a working voter only if all other voters are working.
+    // Unless this is a repair, remove a working voter only if all other voters are working.
     let left = lease.present.len() - 1;
     let needed = if lease.need_repair() { voters::majority(left) } else { left };
     if lease.working.contains(&leaving) && lease.working.len() <= needed {
@@ -106,8 +109,9 @@ fn remove_voter(lease: &Voters<'_>) -> Answer {
     Answer::Change(Change::VoterRemoved(VoterId::of(leaving)))
 }
 
-/// A majority must know the last change, and every earlier promise must have expired. The holder must not have missed a
-/// report, since it loses its replica if it does not learn of the new voters.
+/// Whether the voters may change again. A majority must have stored the last change, and every earlier promise must
+/// have expired. The holder must also be reporting on time, because it would lose its replica if it did not learn of
+/// the new voters.
 fn has_last_change_settled(facts: Facts<'_>) -> bool {
     // The lease duration may have been longer until recently.
     let promises_last = Terms::SLOW.duration + VOTERS_WAIT;
@@ -129,7 +133,8 @@ fn working_voters(facts: Facts<'_>) -> Vec<NodeId> {
     working
 }
 
-/// Whether a voter reports to the leader but does not support the holder.
+/// Whether the holder appears unable to reach a voter: the voter reports to the leader, but does not support the
+/// holder.
 pub(super) fn is_unreached_by_holder(facts: Facts<'_>, relay: NodeId) -> bool {
     facts.is_heard(relay) && !working_voters(facts).contains(&relay)
 }

@@ -40,12 +40,13 @@ pub struct Duty {
     pub added: Version,
     /// The revisions that the host must be able to start.
     pub revisions: BTreeSet<u32>,
-    /// What to do with the workload's original, if that is on this host.
+    /// What to do with the container or project that the workload adopted (the *original*), if it is on this host.
     pub order: Option<OriginalOrder>,
 }
 
 impl Duties {
-    /// A host that no longer runs workloads prepares nothing, but still manages its originals.
+    /// Derives the duties from a node's view. A host that no longer runs workloads prepares no images, but still
+    /// manages its adopted containers.
     #[must_use]
     pub fn of(view: &WorkloadView, is_host: bool) -> Self {
         let mut duties =
@@ -88,7 +89,8 @@ pub enum Job {
     Original { workload: Name, added: Version },
     /// Ensure that a revision could start immediately.
     Revision { workload: Name, added: Version, number: u32 },
-    /// Remove the images and seals that no workload needs, and release the volumes if none needs any.
+    /// Remove unused images and seals (the frozen cgroups that block originals from starting). If no workload needs a
+    /// volume, also stop protecting volumes from pruning.
     CleanUp,
     /// Ensure that pruning cannot delete the workloads' volumes.
     #[doc(hidden)]
@@ -107,7 +109,7 @@ impl Job {
 /// The result of a job.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Outcome {
-    /// The revision is ready, the volumes are held, or the cleanup is done.
+    /// The revision is ready, the volumes are protected, or the cleanup is done.
     Done,
     Engine(EngineReport),
     Original(OriginalReport),

@@ -23,8 +23,8 @@ pub struct VolumeClaims {
     pub named: BTreeMap<Version, BTreeSet<String>>,
     /// The workloads that may have data in additional volumes.
     pub incomplete: BTreeSet<Version>,
-    /// The volumes that earlier views listed for those workloads. Such a volume is held only while it contains files,
-    /// because the host may have discarded its copy.
+    /// The volumes that earlier views listed for those workloads. Such a volume is protected only while it contains
+    /// files, because the host may have discarded its copy.
     pub remembered: BTreeMap<Version, BTreeSet<String>>,
 }
 
@@ -47,12 +47,14 @@ impl VolumeClaims {
                 claims.add_roots(preparation.added, &program.data_roots());
             }
         }
-        // A former owner prepares nothing, but keeps its data until the data is discarded.
+        // Also claim the data roots, because a former owner prepares no revision but keeps its data until the data is
+        // discarded.
         for data in view.data.values() {
             claims.add_roots(data.added, &data.roots);
         }
 
-        // Below format level 4, a view lists only the volumes that are in use.
+        // Treat each workload's list as incomplete unless the view also has the volumes of its history. Below format
+        // level 4, a view lists only the volumes that are in use.
         claims.incomplete.extend(claims.named.keys().copied());
         for (added, volumes) in &view.volumes {
             if volumes.is_empty() {
@@ -95,7 +97,7 @@ impl VolumeClaims {
         }
     }
 
-    /// Whether no workload can need a volume on this host.
+    /// Whether there are no claims, which means that none of the workloads can need a volume on this host.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.mounted.is_empty() && self.named.is_empty() && self.incomplete.is_empty()

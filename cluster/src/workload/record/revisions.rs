@@ -117,7 +117,7 @@ impl WorkloadRecord {
     }
 
     /// Whether the `--before-rollout` command has yet to succeed for the current revision. A revision that has run
-    /// before, such as a rollback target or an original, needs no command.
+    /// before, such as a rollback target or an adopted container, does not need the command.
     #[doc(hidden)]
     #[must_use]
     pub fn is_command_due(&self) -> bool {
@@ -135,13 +135,14 @@ impl WorkloadRecord {
             && failures.iter().all(|failure| failure.kind != FailureKind::BeforeRollout)
     }
 
-    /// Whether nothing serves until the `--before-rollout` command succeeds, because no earlier revision is running.
+    /// Whether the workload is out of service until the `--before-rollout` command succeeds, because there is no
+    /// earlier revision running.
     pub(in crate::workload) fn serves_after_command(&self) -> bool {
         self.is_command_due() && self.history.held.is_none()
     }
 
-    /// Whether no replica may run until the `--before-rollout` command succeeds. A Compose project instead starts
-    /// without its main service, because the command needs the other services.
+    /// Whether replicas are blocked from starting until the `--before-rollout` command succeeds. A Compose project
+    /// instead starts without its main service, because the command needs the other services.
     #[doc(hidden)]
     #[must_use]
     pub fn starts_after_command(&self) -> bool {

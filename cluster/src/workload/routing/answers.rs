@@ -15,8 +15,8 @@ use crate::id::{NodeId, Version};
 /// The minimum number of errors that fail a trial. Fewer errors could all come from one unlucky client.
 const ERRORS_MIN: u32 = 5;
 
-/// A trial fails only if its error rate is higher by at least one in this many responses. With heavy traffic, even a
-/// difference that nobody would notice is statistically significant.
+/// A trial fails only if its error rate exceeds that of the proven replicas by at least one in this many responses.
+/// Without this minimum, heavy traffic would make even a negligible difference statistically significant.
 const GROWTH_ONE_IN: u128 = 20;
 
 /// The chi-squared threshold for significance. It corresponds to four standard deviations, because a trial is evaluated
@@ -160,8 +160,8 @@ impl Answers {
     /// Starts or ends a trial according to the node's snapshot.
     pub fn follow(&mut self, view: Option<&TrialView>) {
         let ended = self.trial.take_if(|trial| view.is_none_or(|view| view.entry != trial.view.entry));
-        // A trial with fewer errors becomes the new baseline. Otherwise, errors that one update fixed would excuse
-        // errors in the next update. A trial without responses may also have fixed them.
+        // A trial with a lower error rate becomes the new baseline. Otherwise, errors that one update fixed would hide
+        // errors in the next update. A trial without responses may also have fixed them, so it resets the baseline too.
         if let Some(tried) = ended.map(|trial| trial.trial_tally())
             && (tried.all == 0 || self.before.excess(tried) > 0)
         {

@@ -17,7 +17,8 @@ use crate::{id::NodeId, workload::view::TargetsView};
 const AVOIDED_FOR: Duration = Duration::from_secs(1);
 const AVOIDED_MAX: Duration = Duration::from_mins(1);
 
-/// A replica that responds to none of its pending requests for this long may be hung, so other replicas are preferred.
+/// How long a replica may leave all its pending requests without a response. After that, it may be hung, so other
+/// replicas are preferred.
 pub const SILENT_AFTER: Duration = Duration::from_secs(1);
 
 /// How long an unresponsive replica is deprioritized after a request to it ends without a response. The time doubles on
@@ -93,8 +94,8 @@ impl ReplicaLoad {
         self.waiting = self.waiting.saturating_sub(1);
     }
 
-    /// Whether requests are pending and the replica has responded to none for [`SILENT_AFTER`]. A stalled replica
-    /// counts as silent as soon as it gets its next request, so it gets only one request until it responds.
+    /// Whether requests are pending and the replica has not responded to any for [`SILENT_AFTER`]. A stalled replica
+    /// counts as unresponsive again as soon as it gets its next request, so it gets only one request until it responds.
     #[must_use]
     pub fn is_silent(&self, now: MonotonicTime) -> bool {
         self.waiting > 0 && self.asked_at.is_some_and(|at| now.duration_since(at) >= SILENT_AFTER)
@@ -227,8 +228,8 @@ mod tests {
         }
     }
 
-    // One that refuses again and again is tried less and less often, and again once it serves.
-    // AV-42, with `request_is_retried_only_when_safe` and `requests_are_routed_to_responsive_replica`.
+    // A replica that keeps refusing connections is tried less and less often, until it serves a connection. AV-42, with
+    // `request_is_retried_only_when_safe` and `requests_are_routed_to_responsive_replica`.
     #[test]
     fn a_replica_that_refuses_is_avoided() {
         let avoided_for =

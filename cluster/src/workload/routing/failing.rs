@@ -17,7 +17,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::id::Name;
 
-/// The maximum number of failing addresses in one report. More than this have a common cause.
+/// The maximum number of failing addresses in one report. If more addresses fail, they most likely have a common cause.
 pub const REPORTED_MAX: usize = 32;
 
 /// How long an address must fail before it is reported. The leader then has the report within a minute.
@@ -26,14 +26,15 @@ const REPORTED_AFTER: Duration = Duration::from_secs(50);
 /// The minimum time between the first and the last failure, so that a single burst is not reported.
 const SPAN_MIN: Duration = Duration::from_secs(30);
 
-/// Fewer failures could all come from one unlucky client.
+/// The minimum number of failures before an address is reported. Fewer failures could all come from one unlucky client.
 const FAILURES_MIN: u32 = 5;
 
-/// How many failures an unreached replica counts for. The client has waited so long that it sends few requests.
+/// How many failures it counts as when no replica could be reached. The client waits a long time in that case, so it
+/// sends few requests.
 const UNREACHED_WEIGHT: u32 = 3;
 
-/// Each failure adds this to a run's balance, and each success subtracts 1. A run therefore lasts while more than a
-/// third of the requests fail.
+/// The points that each failure adds to a run's balance. Each success subtracts 1, and the run ends at 0, so it lasts
+/// while more than a third of the requests fail.
 const FAILURE_POINTS: u32 = 2;
 
 /// The limit of the balance, which is also the maximum number of successes that it takes to end a run.
@@ -126,7 +127,7 @@ pub struct AddressHistory {
     last_wait: Duration,
     served: [Digest; PAGES_MAX],
     run: Option<FailureRun>,
-    /// When the node may send its next request. This is never while a request is in flight.
+    /// When the node may send its next check request. This is `NEVER` while a check is in flight.
     next_check: MonotonicTime,
 }
 
@@ -162,7 +163,8 @@ struct Streak {
 struct FailingPage {
     page: Digest,
     streak: Streak,
-    /// Whether the page hangs or worked earlier. That rules out a scanner, so successes on other pages do not clear it.
+    /// Whether the page hangs or worked earlier. Either shows that real clients use the page, so successes on other
+    /// pages do not clear its failures.
     has_clients: bool,
 }
 
@@ -268,7 +270,7 @@ impl AddressHistory {
         let is_conclusive = match symptom {
             FailureSymptom::Unreached => true,
             FailureSymptom::Status(_) => has_worked,
-            // A long poll gets no response on a healthy site either.
+            // This proves nothing, because a long poll also ends without a response on a healthy site.
             FailureSymptom::NoResponse => false,
         };
         let weight = if symptom == FailureSymptom::Unreached { UNREACHED_WEIGHT } else { 1 };
@@ -284,7 +286,7 @@ impl AddressHistory {
             regressions: None,
             pages: [None; FAILING_PAGES_MAX],
         });
-        // A passed check has discarded the earlier failures.
+        // If a passed check has discarded the earlier failures, the run starts over with this failure.
         if run.failures == 0 {
             run.first = began;
         }
@@ -331,8 +333,8 @@ impl AddressHistory {
         }
     }
 
-    /// Records that the node has a path to a replica. This replaces the check for a TCP port, because a database counts
-    /// a connection without a login as an error.
+    /// Records that the node has a path to a replica. For a TCP port, this takes the place of a check request, because
+    /// a database would count a connection without a login as an error.
     pub fn found_path(&mut self, now: MonotonicTime) {
         self.run.take_if(|run| run.is_quiet(now));
     }

@@ -71,7 +71,7 @@ fn invalid(address: &str, why: &str, hint: &str) -> Refusal {
     Refusal::new(code::ADDRESS_INVALID, format!("invalid address {shown:?}: {why}"), hint)
 }
 
-/// Rejects a redirect that leads to another redirect. Browsers would cache a loop even after it was fixed.
+/// Rejects a redirect whose target is another redirect. Browsers would cache a loop even after it was fixed.
 fn check_redirects(addresses: &[HttpAddress]) -> Result<(), Refusal> {
     for address in addresses {
         let Some(to) = &address.redirect else { continue };

@@ -75,8 +75,9 @@ pub(in crate::workload) fn linked_from(records: &WorkloadRecords, node: NodeId) 
     here.flat_map(|record| record.spec.links.keys()).collect_set()
 }
 
-/// A drained node leaves the candidates of a lease before its replica has stopped, and the replica needs its links to
-/// finish its requests.
+/// The nodes that need a workload's links: its hosts, and any drained nodes that it was allowed to run on. A drained
+/// node leaves the lease's candidates before its replica has stopped, and that replica still needs its links to finish
+/// its requests.
 fn hosts(records: &WorkloadRecords, record: &WorkloadRecord) -> impl Iterator<Item = NodeId> {
     let was_allowed =
         move |node: &NodeId| record.has_lease() && (record.spec.on.is_empty() || record.spec.on.contains(node));
@@ -97,8 +98,8 @@ pub(crate) fn to_replicas<'a>(records: &'a WorkloadRecords, linked: &LinkedHosts
     links
 }
 
-/// The links over which container hosts get images. They lead to the nodes that pinned the newest images, and to the
-/// first hosts. A full mesh would need a circuit for each pair of hosts.
+/// The links over which container hosts get images. Their targets are the nodes that pinned the newest images, and the
+/// workload's first few hosts. A full mesh would need a circuit for each pair of hosts.
 pub(crate) fn to_images(records: &WorkloadRecords) -> Vec<ReplicaLink<'_>> {
     let mut links = Vec::new();
     for (workload, record) in records.workloads.iter().filter(|(_, record)| record.needs_preparation()) {
@@ -143,8 +144,9 @@ fn first_sources(nodes: impl Iterator<Item = NodeId>) -> BTreeSet<NodeId> {
     nodes.filter(|node| seen.insert(*node)).take(IMAGE_SOURCES_MAX).collect_set()
 }
 
-/// This consumer's links to itself, each with the port at which it also accepts connections for all other links of the
-/// workload. There is no port if it receives HTTP requests through [`routes`], or connections only from containers.
+/// This consumer's link to itself for each workload that it connects to, with the port at which it accepts connections
+/// for all of that workload's links. There is no port if it receives HTTP requests through [`routes`], or connections
+/// only from containers.
 pub(crate) fn accepting(records: &WorkloadRecords, consumer: NodeId) -> Vec<(ReplicaLink<'_>, Option<&String>)> {
     let linked = linked_from(records, consumer);
     let own = records.workloads.iter().filter_map(|(workload, record)| {

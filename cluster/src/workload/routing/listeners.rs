@@ -163,7 +163,8 @@ impl Listeners {
         effects.push(Effect::ReadFiles);
     }
 
-    /// Without TLS no client gets a certificate, so no timer runs.
+    /// Schedules the next read of the certificate files. Without a TLS port, certificates are not used, so no timer is
+    /// set.
     fn plan_reading(&self, now: MonotonicTime, served: Served) -> Option<Effect> {
         let Files::Read { at } = self.files else { return None };
         let pause = match served {

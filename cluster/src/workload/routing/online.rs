@@ -22,7 +22,7 @@ pub const REACHED_WITHIN: Duration = Duration::from_secs(2);
 /// How long a check waits for the response. Few clients would wait longer.
 pub const ANSWERED_WITHIN: Duration = Duration::from_secs(10);
 
-/// After this long without a failed request, the service may have recovered in the meantime.
+/// How long an outage is remembered after the last failed request. After that, the service may have recovered.
 const OUTAGE_AGE_MAX: Duration = Duration::from_mins(5);
 
 /// The result of a check. The error describes why the address is offline.
@@ -58,9 +58,9 @@ impl AddressCheck {
         self.last.as_ref().map(|(_, verdict)| verdict)
     }
 
-    /// For an address that a link also has, returns whether a request goes to the workload. Returns `None` while the
-    /// first check may still finish soon. Requests never switch back to the link, because its service does not have the
-    /// data that the workload has stored since.
+    /// For an address that belongs to both a link and a workload, returns whether a request goes to the workload.
+    /// Returns `None` while the first check may still finish soon. Requests never switch back to the link, because the
+    /// link's service does not have the data that the workload has stored since the switch.
     pub fn decide_move(&mut self, now: MonotonicTime) -> Option<bool> {
         self.has_moved |= self.verdict().is_some_and(Result::is_ok);
         let is_young = self.running_since.is_some_and(|since| now.duration_since(since) < REACHED_WITHIN);
@@ -72,7 +72,7 @@ impl AddressCheck {
         self.has_moved
     }
 
-    /// Resets the move once no link has the address anymore.
+    /// Resets the switch to the workload, once the address no longer belongs to a link.
     pub const fn forget_move(&mut self) {
         self.has_moved = false;
     }
@@ -112,7 +112,8 @@ pub fn judge(mut answer: &[u8]) -> Option<Verdict> {
     }
 }
 
-/// The services for which a request has timed out. Later clients get the operator's page without the full wait.
+/// The services for which a request has recently timed out. Later clients get the operator's error page without the
+/// full wait.
 #[derive(Debug, Default)]
 pub struct Outages(BTreeMap<LinkId, MonotonicTime>);
 

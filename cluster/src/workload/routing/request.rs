@@ -31,7 +31,7 @@ pub struct RequestAttempts {
     pub is_repeatable: bool,
 }
 
-/// A request is not retried once this many replicas have failed to respond to it.
+/// The maximum number of replicas that may fail to respond to a request. After that, it is not retried.
 const NO_RESPONSE_MAX: u32 = 2;
 
 /// If a reused connection fails within this time, the request's retry window restarts. The request may have spent that

@@ -19,7 +19,7 @@ const HEADERS: u8 = 1;
 #[derive(Clone, Copy, Debug)]
 pub struct RequestStarts {
     state: ParserState,
-    /// The number of body or frame bytes that remain before `place`.
+    /// The number of body or frame bytes to skip before parsing continues in `state`.
     skipped: u64,
     /// The start of the current line, or of the current frame header.
     seen: [u8; LINE_BYTES],
@@ -178,8 +178,8 @@ mod tests {
         [&(payload.len() as u32).to_be_bytes()[1..], &[kind, 0], &stream.to_be_bytes(), payload].concat()
     }
 
-    // A body may look like a request, and only a real one may be refused.
-    // AV-41, with `no_request_on_a_reused_connection_reaches_a_replica_without_its_lease` and
+    // A body may look like a request, but only a real request may be rejected. AV-41, with
+    // `no_request_on_a_reused_connection_reaches_a_replica_without_its_lease` and
     // `a_replica_keeps_its_lease_while_it_gets_ready`.
     #[test]
     fn subsequent_requests_are_detected_at_their_first_byte() {

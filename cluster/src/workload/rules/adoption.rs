@@ -1,4 +1,5 @@
-//! Rules for adopting an existing container or project, and for giving it back.
+//! Rules for adopting an existing container or Compose project (the *original*), and for giving it back, which returns
+//! it to the engine's control.
 
 use postroad_core::level::Level;
 
@@ -21,8 +22,8 @@ use crate::{
     },
 };
 
-/// Adds a workload whose first replica is the original. The replica stays on the original's node, even if another node
-/// is preferred (AV-10, AV-13).
+/// Adds a workload whose first replica is the adopted container or project. The replica stays on the node where it
+/// already runs, even if another node is preferred (AV-10, AV-13).
 pub(super) fn adopt(
     records: &mut WorkloadRecords,
     entry: Entry,
@@ -32,7 +33,7 @@ pub(super) fn adopt(
     cluster: &dyn ClusterInfo,
 ) -> Result<Applied, Refusal> {
     check(records, name, &spec, &original, cluster)?;
-    // The original has the data, regardless of where an earlier workload with this name had it.
+    // The data is on the adopted container's node, even if a removed workload with this name left its data elsewhere.
     records.last_owners.remove(name);
     add(records, entry, name.clone(), spec, cluster)?;
     let known = records.workloads.get_mut(name).ok_or_else(|| unknown(name))?;
@@ -76,7 +77,8 @@ fn check(
     }
     let adopted =
         || records.workloads.iter().filter_map(|(name, record)| Some((name, &record.adoption.as_ref()?.original)));
-    // No two workloads may adopt the same name or container. Each would start its own clone, or stop the other's clone.
+    // Two workloads must not adopt the same name or container. Each would start its own replacement container (clone),
+    // or stop the other workload's replacement.
     let overlaps = |other: &Original| {
         let has = |id: &String| original.containers.iter().any(|own| own.id == *id);
         other.node == original.node
@@ -105,7 +107,8 @@ fn restrict_lease_to(known: &mut WorkloadRecord, node: NodeId) {
     known.lease.wanted = Wanted::OnlyOn(node);
 }
 
-/// Starts giving the original back. This needs no healthy replica, and is idempotent (AV-63, AV-65).
+/// Starts giving the adopted container or project back. This does not need a healthy replica, and is idempotent (AV-63,
+/// AV-65).
 pub(crate) fn release_original(
     records: &mut WorkloadRecords,
     entry: Entry,
@@ -148,8 +151,8 @@ pub(crate) fn release_original(
     Ok(Applied::audited(audit))
 }
 
-/// Queues a stop until the takeover completes, or cancels a queued stop (AV-61). An original cannot be stopped until it
-/// has a keeper.
+/// Queues a stop until the takeover completes, or cancels a queued stop (AV-61). An adopted container cannot be stopped
+/// until a keeper (the watchdog process) supervises it.
 pub(super) fn queue(name: &Name, known: &mut WorkloadRecord, order: ReplicaOrder) -> Option<Applied> {
     let adoption = known.adoption.as_mut().filter(|adoption| adoption.state == AdoptionState::Adopting)?;
     let (is_stop, what) = match order {
@@ -171,8 +174,8 @@ pub(super) fn advance(known: &mut WorkloadRecord, entry: Entry, step: AdoptionSt
             if core::mem::take(&mut adoption.is_stop_queued) {
                 order_stop(known);
             }
-            // The original has already been serving, so an update that follows immediately has a rollback target
-            // (AV-12).
+            // The adopted container has already been serving, so mark its revision as proven. An update that follows
+            // immediately then has a rollback target (AV-12).
             deploy::prove(known, entry, known.history.current);
             Some(audit_text)
         }

@@ -132,8 +132,8 @@ fn forget_all(records: &mut WorkloadRecords) {
     }
 }
 
-/// Like [`forget_all`], but keeps what is known about the repositories' contents. Changing the credentials or the time
-/// of day must not close an alert.
+/// Like [`forget_all`], but keeps what is known about the repositories' contents. Alerts about damage or data loss
+/// depend on that, and must stay open when only the credentials or the time of day change.
 fn forget_runs(records: &mut WorkloadRecords) {
     let findings = |log: &BackupLog| BackupLog {
         verification: Verification { is_repair_requested: false, ..log.verification.clone() },
@@ -256,7 +256,8 @@ fn outdates_cluster_backup(known: &WorkloadRecord, before: &WorkloadBackups, clu
     revision.zip(cluster.last.as_ref()).is_some_and(|(revision, last)| revision.made > last.began)
 }
 
-/// Compares the backup that was just recorded with the previous one, and holds the previous one if data was lost.
+/// Compares the backup that was just recorded with the previous backup. If data was lost, *holds* the previous backup,
+/// which protects it from pruning.
 fn compare_contents(
     known: &mut WorkloadRecord,
     entry: Entry,
@@ -268,7 +269,8 @@ fn compare_contents(
     let contents = contents.sanitized(&known.data_roots());
     let new = Baseline { snapshot: made.snapshot, taken: made.taken, run: ended.version, node: ended.node, contents };
     let earlier = known.backups.baseline.replace(new.clone());
-    // Keep an existing hold, because a later backup may be missing the data from the first loss.
+    // If a backup is already held, do not hold a later one instead, because the later backup may be missing the data
+    // that was lost first.
     if let Some(held) = &known.backups.held {
         if held.is_superseded_by(&new.contents) {
             known.backups.held = None;
@@ -286,7 +288,7 @@ fn compare_contents(
         && new.contents.total().files == 0
         && made.bytes.saturating_mul(2) < old.bytes
     {
-        // Only the size is known for a backup from before level 5.
+        // The previous backup was made before format level 5, so only its size is known.
         let before = Totals { files: 0, bytes: old.bytes };
         let loss = DataLoss::Shrunk { root: None, before, after: Totals::default() };
         let contents = Contents::default();
@@ -305,7 +307,8 @@ struct Attempt {
     verify_days: Option<u32>,
 }
 
-/// Sanitizes and records a host's result. The host's clock cannot date a backup later than the log entry that ends it.
+/// Sanitizes and records a host's result. The backup's time is capped at the time of this log entry, because the host's
+/// clock may be ahead.
 fn record_result(log: &mut BackupLog, entry: Entry, ended: Attempt, result: BackupResult) {
     let Attempt { version, began, node, verify_days } = ended;
     if log.requested.is_some_and(|requested| requested <= version) {

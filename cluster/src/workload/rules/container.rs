@@ -32,8 +32,8 @@ pub(super) fn check_definition(records: &WorkloadRecords, name: &Name, program: 
 }
 
 /// Rejects moving or duplicating a workload that an [`Anchor`] ties to its node, as long as a revision with that anchor
-/// is running or is a possible rollback target. A data anchor allows additional nodes, and has its own ownership rules.
-/// A workload whose node was removed by force may be given another node.
+/// is running or is a possible rollback target. If the anchor is the workload's data, nodes may be added, and the
+/// ownership rules apply from then on. If the workload's node was removed by force, another node may be listed.
 pub(super) fn check_anchor(records: &WorkloadRecords, name: &Name, spec: &WorkloadSpec) -> Result<(), Refusal> {
     if let Some(known) = records.workloads.get(name) {
         let before = &known.spec.on;

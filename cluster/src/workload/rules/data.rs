@@ -35,7 +35,9 @@ pub(super) fn first_owner(known: Option<&WorkloadRecord>, spec: &WorkloadSpec) -
 pub(super) fn begin(known: &mut WorkloadRecord, entry: Entry, owner: NodeId, cluster: &dyn ClusterInfo) {
     let mut ownership = Ownership::new(owner, entry.version);
     if cluster.is_restored_since(known.added) {
-        // The data may have had other owners after the backup, and all of their terms are at least this high.
+        // The cluster was restored from a backup, and the data may have had other owners after that backup was taken.
+        // Their terms cannot be lower than the entry that added the workload, so start from that term and let the
+        // hosts' reports determine the owner.
         ownership.term = known.added.0;
         ownership.since = known.added.0;
         ownership.is_doubted = true;
@@ -45,7 +47,8 @@ pub(super) fn begin(known: &mut WorkloadRecord, entry: Entry, owner: NodeId, clu
         restrict_to_owner(known, entry);
     } else if known.placements.len() == 1 && known.placements.get(&owner).is_some_and(|placement| !placement.is_leaving)
     {
-        // This also lets an original, or a replica in available mode, get its lease without a restart.
+        // Record that the replica already runs on the owner, so that it gets its lease without a restart. This also
+        // covers an adopted container, and a replica in available mode.
         known.unleased = Some(owner);
     }
 }
@@ -70,14 +73,15 @@ fn settle_ownership(known: &mut WorkloadRecord, entry: Entry, drained: &BTreeSet
     if let Some(reason) = abort_reason(known, ownership, drained) {
         end_change(known, entry, Some(reason.to_owned()));
     }
-    // After a restore, the lease that the nodes have reported may identify the true owner, whose replica keeps running.
+    // After a cluster restore, the lease's only candidate may come from the nodes' reports and be the true owner. Keep
+    // that candidate until the owner is known, so that its replica keeps running.
     if !is_doubted || known.lease.candidates.len() > 1 {
         restrict_to_owner(known, entry);
     }
     settle_receivers(known, entry, drained);
 }
 
-/// Why the owner change in progress must be aborted, if it must.
+/// Returns the reason to abort the owner change in progress, or `None` if it may continue.
 fn abort_reason(known: &WorkloadRecord, ownership: &Ownership, drained: &BTreeSet<NodeId>) -> Option<&'static str> {
     let OwnerChange { to, cause, step, .. } = ownership.change?;
     if !known.spec.on.contains(&to) {
@@ -97,7 +101,8 @@ const fn is_move(cause: ChangeCause) -> bool {
     matches!(cause, ChangeCause::Move | ChangeCause::Drain)
 }
 
-/// Allows only the owner to run a replica. An owner that is not listed has been removed from the cluster.
+/// Allows only the owner to run a replica. If the owner is missing from the workload's node list, it was removed from
+/// the cluster, and the lease gets no candidate.
 fn restrict_to_owner(known: &mut WorkloadRecord, entry: Entry) {
     let Some(owner) = known.ownership.as_ref().map(|ownership| ownership.owner) else { return };
     let is_candidate = known.has_lease() && known.spec.on.contains(&owner);
@@ -119,13 +124,13 @@ fn restrict_to_owner(known: &mut WorkloadRecord, entry: Entry) {
     }
 }
 
-/// Assigns a standby if there is none. A standby that is no longer listed stays as long as another node could replace
-/// it.
+/// Assigns a standby if there is none. A standby that was removed from the node list keeps its role if a listed node
+/// could take over from it, because the leader replaces it only after that node has a copy.
 fn settle_receivers(known: &mut WorkloadRecord, entry: Entry, drained: &BTreeSet<NodeId>) {
     let Some(ownership) = known.ownership.as_deref().filter(|ownership| !ownership.is_doubted) else { return };
     let mut possible = known.spec.on.iter().copied().filter(|node| known.may_get_copies(*node));
     let next = ownership.next_standby.filter(|node| known.may_get_copies(*node));
-    // Without an owner, the standby may have the only copy.
+    // Also keep the standby if the owner was removed, because the standby may have the only copy.
     let is_needed = possible.clone().next().is_some() || !known.spec.on.contains(&ownership.owner);
     let standby = ownership.standby.filter(|_| is_needed).or(next);
     let standby = standby.or_else(|| possible.find(|node| !drained.contains(node)));
@@ -160,7 +165,7 @@ fn begin_change(known: &mut WorkloadRecord, entry: Entry, to: NodeId, cause: Cha
     ownership.revision = entry.version.0;
 }
 
-/// Ends the owner change in progress, and reopens the lease if the change closed it.
+/// Ends the owner change in progress. If the change was keeping replicas from running, they may run again.
 fn end_change(known: &mut WorkloadRecord, entry: Entry, failure: Option<String>) {
     if known.is_closed() {
         known.lease.revision = entry.version.0;
@@ -201,7 +206,7 @@ pub(crate) fn remove_node(known: &mut WorkloadRecord, entry: Entry, name: &Name,
     if ownership.owner != node {
         return None;
     }
-    // The data that was going to be discarded may be all that is left.
+    // The owner is lost, so cancel all discards: those nodes may have the only remaining data.
     ownership.discarding.clear();
     Some(format!("workload {name} loses its data, and waits for a promotion: postroad workload promote {name}"))
 }
@@ -228,11 +233,12 @@ pub(crate) fn replace_node(known: &mut WorkloadRecord, old: NodeId, new: NodeId)
     is_named
 }
 
-/// Marks the ownerships from a backup as uncertain until the hosts have reported. Their leases keep their revisions, so
-/// that newer leases replace them.
+/// After a cluster restore, marks the owner of each workload's data as uncertain until the hosts have reported. The
+/// leases keep their revisions from the backup, so that any newer lease that the nodes have replaces them.
 pub(crate) fn mark_owners_uncertain(records: &mut WorkloadRecords, entry: Entry) {
     backup::wait_for_next_night(records, entry);
-    // A restore that was in progress when the backup was taken must not be written a second time.
+    // Abort any data restore that was in progress when the backup was taken, so that it does not overwrite the data a
+    // second time.
     for known in records.workloads.values_mut() {
         restore::end(known, entry, Err("the cluster was restored from a backup".to_owned()));
     }
@@ -283,7 +289,8 @@ pub(super) fn check(name: &Name, known: &WorkloadRecord, cluster: &dyn ClusterIn
         ownership.change.is_none_or(|change| may_get(change.to) && !ownership.discarding.contains(&change.to));
     holds(is_possible, || format!("the data of {name} is being transferred to an ineligible node"))?;
     let placed = known.placements.iter().filter(|(_, placement)| !placement.is_leaving).map(|(node, _)| node);
-    // The placement of a node that has been replaced by a successor ends automatically.
+    // Ignore nodes that are no longer members. If a successor has replaced a node, that node's placement ends
+    // automatically.
     let mut runners = known.lease.candidates.iter().chain(placed).filter(|node| cluster.node_name(**node).is_some());
     let stays = ownership.is_doubted || runners.all(|node| *node == owner);
     holds(stays, || format!("{name} is allowed to run on a node that does not own its data"))

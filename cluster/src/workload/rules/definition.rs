@@ -1,4 +1,5 @@
-//! Adds or changes a workload together with an encrypted container definition and, optionally, an original to adopt.
+//! Adds or changes a workload together with an encrypted container definition and, optionally, an existing container or
+//! project to adopt.
 
 use super::{add, adoption, refusals::invalid, secret, set};
 use crate::{
@@ -31,7 +32,7 @@ pub(crate) fn define(
     Definition { sealed, original }: Definition,
     cluster: &dyn ClusterInfo,
 ) -> Result<Applied, Refusal> {
-    // A retry after a lost response gets the same response.
+    // Be idempotent, because a client resends the command if the response is lost.
     if records.sealed().any(|known| known.key == sealed.key) {
         return Ok(Applied::Unchanged);
     }

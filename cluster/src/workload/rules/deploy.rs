@@ -41,8 +41,8 @@ impl WorkloadRecords {
     }
 }
 
-/// The rollback target for a new rollout. This is the last proven revision, unless a rollback to it has just failed and
-/// another proven revision was serving.
+/// Returns the rollback target for a new rollout, which is normally the last proven revision. If a rollback to that
+/// revision has just failed, the target is instead the proven revision that was serving before the rollback, if any.
 pub(super) fn rollback_target(
     records: &WorkloadRecords,
     known: &WorkloadRecord,
@@ -64,7 +64,8 @@ pub(super) fn rollback_target(
             && failed().all(|rollout| rollout.fallback != Some(*number))
     };
     let taken_back = failed().filter(|rollout| rollout.is_manual_rollback).map(|rollout| rollout.revision);
-    // If a revision was rolled back during its trial, the previous revision was still serving.
+    // A manual rollback may have interrupted a revision's trial. In that case, the revision before it was still
+    // serving, so consider that revision too.
     let served =
         taken_back.flat_map(|number| [Some(number), history.revision(number).and_then(|revision| revision.previous)]);
     served.flatten().find(can_run).or_else(|| history.last_proven())
@@ -114,13 +115,14 @@ pub(super) fn begin(
     }
 }
 
-/// The revision that keeps running when another becomes current, until the images are pulled and the command has run.
+/// Returns the revision to *hold*, if any. The held revision keeps running after another revision becomes current,
+/// until the new images are pulled and the `--before-rollout` command has run.
 fn held_revision(known: &WorkloadRecord, has_command: bool) -> Option<u32> {
     let runs = known.is_wanted() && !known.history.revisions.is_empty() && !known.serves_after_command();
     (runs && (known.needs_preparation() || has_command)).then(|| known.history.active())
 }
 
-/// Lets the current revision replace the held revision.
+/// Stops holding the previous revision, so that the current revision replaces its replicas.
 pub(super) const fn release(known: &mut WorkloadRecord, entry: Entry) {
     if known.history.held.take().is_some() {
         known.replica_version = entry.version;
@@ -198,15 +200,16 @@ pub(crate) fn roll_back_to(
     if let Some(rollout) = known.history.rollouts.last_mut() {
         rollout.is_manual_rollback = true;
     }
-    // Unlike the target of an automatic rollback, an older revision may have lost its images.
+    // Keep the active revision running until the hosts have the target's images. Unlike the target of an automatic
+    // rollback, an older revision may no longer have its images on the hosts.
     let held = held_revision(known, false);
     roll_back(known, entry, number, held);
     history::prune(records);
     Ok(Applied::audited(format!("workload {name} is to roll back to revision {number}")))
 }
 
-/// Redirects the latest rollout to a proven revision. Placements that still have that revision are left untouched.
-/// `held` keeps running until the hosts have the images.
+/// Turns the latest rollout into a rollback to a proven revision. Placements that still have that revision are left
+/// untouched. The revision `held` keeps running until the hosts have the target's images.
 fn roll_back(known: &mut WorkloadRecord, entry: Entry, number: u32, held: Option<u32>) {
     let Some(revision) = known.history.revision(number) else { return };
     let was_closed = known.serves_after_command();
@@ -224,7 +227,8 @@ fn roll_back(known: &mut WorkloadRecord, entry: Entry, number: u32, held: Option
     if !known.history.is_restart_queued {
         known.history.restart = None;
     }
-    // A held revision never stopped, so its replica keeps running.
+    // Replace the replicas now, unless they must wait for the images or already run the target. They run the target if
+    // it was held during the failed rollout, because a held revision is never stopped.
     if held.is_none() && known.history.held != Some(number) {
         known.replica_version = entry.version;
     }
@@ -346,7 +350,8 @@ pub(super) fn prove(known: &mut WorkloadRecord, entry: Entry, number: u32) -> Op
         }
         return None;
     }
-    // The update arrived before any revision was proven, and now has a rollback target.
+    // An earlier revision has been proven after the current update started. That update had no rollback target until
+    // now, so use this revision.
     if let Some(current) = history.revisions.iter_mut().find(|revision| revision.number == history.current) {
         current.previous = Some(number);
     }
@@ -360,7 +365,7 @@ pub(super) fn prove(known: &mut WorkloadRecord, entry: Entry, number: u32) -> Op
 }
 
 /// Counts a failed attempt. If there is a proven rollback target, one failed replica is enough to roll back, because
-/// each further attempt would cost requests.
+/// each further attempt would make more client requests fail.
 pub(super) fn fail(
     known: &mut WorkloadRecord,
     entry: Entry,
@@ -438,8 +443,9 @@ pub(super) fn renew(known: &mut WorkloadRecord, entry: Entry, node: NodeId) {
     placement.revision = current;
 }
 
-/// Starts a stopped workload with its current revision on every node. There is no serving replica for a trial to
-/// protect, and the operator may have stopped the workload so that two versions never run at the same time.
+/// Starts a stopped workload with its current revision on all nodes at the same time. A gradual rollout would not
+/// protect anything, because no replica is serving. The operator may also have stopped the workload precisely so that
+/// two versions never run together.
 pub(super) fn start_with_current(known: &mut WorkloadRecord, entry: Entry) {
     release(known, entry);
     cancel_command(known);

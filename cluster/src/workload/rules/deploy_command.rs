@@ -30,7 +30,8 @@ pub(super) fn begin_command(
     Some(format!("runs its command before revision {} on {}", known.history.current, name_of(node, cluster)))
 }
 
-/// Lets the rollout continue, or fails it. The outcome of a run that is no longer wanted is ignored.
+/// Applies the command's outcome, which either lets the rollout continue or fails it. The outcome is ignored if the run
+/// was canceled or the command is no longer due.
 pub(super) fn end_command(
     known: &mut WorkloadRecord,
     entry: Entry,
@@ -80,8 +81,8 @@ pub(super) fn reopen(known: &mut WorkloadRecord, entry: Entry) {
     }
 }
 
-/// Replaces the command. Unless a new rollout follows, a rollout that is waiting for the old command runs the new
-/// command.
+/// Replaces the command. If a rollout is waiting for the old command and this change does not start a new rollout, the
+/// waiting rollout runs the new command instead.
 pub(super) fn set_command(known: &mut WorkloadRecord, entry: Entry, words: &[String], is_rollout: bool) {
     let before = core::mem::replace(&mut known.spec.before_rollout, words.to_vec());
     if is_rollout || before == words || !known.is_command_due() {

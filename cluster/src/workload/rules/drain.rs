@@ -86,7 +86,8 @@ pub(crate) fn check_removal(records: &WorkloadRecords, node: NodeId, name: &Name
     Ok(())
 }
 
-/// The error for removing a node that `workloads` list. `first_step` removes the node from the first of them.
+/// The error for removing a node that is in the node lists of `workloads`. `first_step` is the hint that explains how
+/// to remove the node from the first workload.
 fn still_listed(workloads: &[&str], name: &Name, first_step: &str) -> Refusal {
     let (noun, repeat) =
         if workloads.len() > 1 { ("workloads", "Do this for each workload. ") } else { ("workload", "") };

@@ -91,8 +91,9 @@ pub(super) fn prune(records: &mut WorkloadRecords) {
     }
 }
 
-/// Prunes one unused revision, if there is one. The revisions of backups are pruned last. The predecessor of the last
-/// proven revision is pruned just before those, so that a series of failed updates does not evict a rollback target.
+/// Prunes one unused revision, if there is one. Revisions that a backup needs are pruned last. The predecessor of the
+/// last proven revision is pruned just before those, so that a series of failed updates does not evict a rollback
+/// target.
 fn forget_revision(record: &mut WorkloadRecord) -> bool {
     let used = in_use(record);
     let target = record.history.last_proven().and_then(|number| record.history.revision(number)?.previous);

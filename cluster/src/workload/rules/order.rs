@@ -44,7 +44,7 @@ pub(crate) fn apply(
                 placement.is_leaving |= records.drained.contains(node);
             }
             deploy::start_with_current(known, entry);
-            // New epochs are higher than any that a node may have claimed before.
+            // Make sure that new epochs are higher than any epoch that a node may have claimed before.
             known.lease.voters_version = voters_version(entry.version);
             format!("workload {name} is to run")
         }
@@ -65,7 +65,8 @@ pub(crate) fn apply(
                 format!("Start it: postroad workload start {name}"),
             ));
         }
-        // The leader places the workload on its only node once it has stopped everywhere else.
+        // There is nothing to change, because the leader places the workload on its only node anyway, once it has
+        // stopped everywhere else.
         ReplicaOrder::MoveTo(node) if !known.has_lease() && only_node(&known.spec, cluster).is_some() => {
             return admit(name, known, node, cluster).map(|()| Applied::Unchanged);
         }
@@ -135,7 +136,7 @@ pub(super) fn begin_move(known: &mut WorkloadRecord, entry: Entry, node: NodeId)
     known.lease.wanted = Wanted::OnlyOn(node);
 }
 
-/// Ensures that a node may run the workload.
+/// Checks that a node may run the workload, and adds it to the lease's candidates if necessary.
 fn admit(name: &Name, known: &mut WorkloadRecord, node: NodeId, cluster: &dyn ClusterInfo) -> Result<(), Refusal> {
     cluster.check_role(node, Role::Node)?;
     if known.lease.candidates.contains(&node) {

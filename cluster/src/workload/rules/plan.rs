@@ -19,7 +19,8 @@ use crate::{
     },
 };
 
-/// Applies the steps that match the current policies, and ignores steps that were planned for earlier policies.
+/// Applies each step that was planned for the current revision of its workload's lease policy, and ignores outdated
+/// steps.
 pub(crate) fn apply(
     records: &mut WorkloadRecords,
     entry: Entry,
@@ -70,7 +71,8 @@ pub(crate) fn apply(
             }
             Change::Vacated(node) => {
                 known.placements.remove(&node);
-                // The node keeps the images until the leader has chosen the standbys.
+                // Make the node a standby for now, so that it keeps the images until the leader has chosen the
+                // standbys.
                 if known.needs_preparation() && !known.standbys.contains(&node) {
                     known.standbys.push(node);
                 }
@@ -117,8 +119,8 @@ pub(crate) fn apply(
             }
             Change::LeaseConfirmed => {
                 known.unleased = None;
-                // A workload with data has a lease but no failover. Entries at earlier levels keep their original
-                // result.
+                // A lease does not imply failover, because a workload with data runs only on its owner. Entries below
+                // format level 4 keep the old message, so that they replay with the same result.
                 if cluster.check_level(Level(4)).is_ok() {
                     audit_lines.push(format!("workload {name} runs only under its lease from now on"));
                 } else {
@@ -182,7 +184,8 @@ fn leaves_data(known: &WorkloadRecord, change: &Change) -> bool {
     matches!(change, Change::Placed(nodes) if !nodes.iter().all(|node| ownership.is_settled_on(*node)))
 }
 
-/// Ends a lease. Each of these nodes may still run the only replica, and must confirm that it has stopped it.
+/// Ends a lease, and gives each of `nodes` a placement that is leaving. Any of them may still be running the only
+/// replica, so each must confirm that it has stopped.
 fn end_lease_with_proofs(known: &mut WorkloadRecord, nodes: &[NodeId]) {
     let revision = known.history.active();
     let leaving = PlacementRecord { is_leaving: true, revision, ..PlacementRecord::default() };
@@ -201,8 +204,8 @@ fn lease_in_place(known: &mut WorkloadRecord, entry: Entry, cluster: &dyn Cluste
     Some(node)
 }
 
-/// Sets the candidates so that the first replica starts on the best node, instead of the node that gets its snapshot or
-/// images first.
+/// Sets the candidates. If these are the lease's first candidates, only the best one may start the replica. Otherwise,
+/// the lease would go to whichever node gets its snapshot or images first.
 fn set_candidates(lease: &mut LeasePolicy, candidates: Vec<NodeId>, cluster: &dyn ClusterInfo) {
     if let ([], [best, _, ..], Wanted::Running) = (&lease.candidates[..], &candidates[..], lease.wanted)
         && cluster.check_level(Level(3)).is_ok()

@@ -23,7 +23,7 @@ pub(super) fn invalid<T>(found: String, hint: impl Into<String>) -> Result<T, Re
     Err(Refusal::new(code::WORKLOAD_INVALID, found, hint.into()))
 }
 
-/// Rejects any change while the original is being taken over or given back (AV-62, AV-63).
+/// Rejects any change while an adopted container or project is being taken over or given back (AV-62, AV-63).
 pub(super) fn check_idle(name: &Name, known: &WorkloadRecord) -> Result<(), Refusal> {
     let Some(Adoption { original, state, .. }) = known.adoption_under_way() else { return Ok(()) };
     let (code, what) = if state.is_ending() {

@@ -201,8 +201,8 @@ pub(super) fn advance(known: &mut WorkloadRecord, entry: Entry, step: RestoreSte
     }
 }
 
-/// Starts a new term in which the owner's current files are authoritative. The owner may have lost its data earlier,
-/// and no copy from before the restore may be promoted automatically.
+/// Starts a new term in which the owner's current files are authoritative. This is needed for two reasons: the owner
+/// may have been marked as having lost its data, and copies from before the restore must not be promoted automatically.
 fn accept_files(known: &mut WorkloadRecord, entry: Entry) {
     let Some(ownership) = known.ownership.as_deref_mut() else { return };
     ownership.term = entry.version.0;

@@ -30,7 +30,7 @@ pub(crate) fn apply(
     let mut changed = records.clone();
     let audit = match action {
         SecretAction::Set { name, sealed, is_text } => {
-            // A retry after a lost response gets the same response.
+            // Be idempotent, because a client resends the command if the response is lost.
             if records.sealed().any(|known| known.key == sealed.key) {
                 return Ok(Applied::Unchanged);
             }
@@ -155,8 +155,8 @@ pub(crate) fn forget_unused(records: &mut WorkloadRecords) {
     forget_beyond(records, Retention::History);
 }
 
-/// Prunes the definitions, and each secret's versions except the newest. For a history, only the newest few versions
-/// that its revisions refer to are kept.
+/// Prunes the definitions and secret versions that `retention` does not cover. A secret's newest version is always
+/// kept. `Retention::History` keeps an older version only if a revision refers to it and it is among the newest few.
 fn forget_beyond(records: &mut WorkloadRecords, retention: Retention) {
     forget_definitions(records, retention);
     if records.secrets.0.values().all(|versions| versions.len() == 1) {
@@ -180,8 +180,8 @@ fn forget_beyond(records: &mut WorkloadRecords, retention: Retention) {
     }
 }
 
-/// Brings the secrets and definitions within their limits. Versions that only a history refers to are evicted for a new
-/// value, and then those that only a backup needs.
+/// Brings the secrets and definitions within their limits to make space for a new value. First evicts the versions that
+/// only a revision history refers to, and then the versions that only a backup needs.
 pub(super) fn evict_excess(records: &mut WorkloadRecords) -> Result<(), Refusal> {
     forget_unused(records);
     for retention in [Retention::BackedUp, Retention::InUse] {

@@ -42,7 +42,8 @@ pub(super) fn advance(
             known.lease.revision = entry.version.0;
             (!is_leaving).then(|| format!("keeps the replica on {}, which has stepped in", name_of(node, cluster)))
         }
-        // Keep the revision, so that the proof of a stop needs no new reports.
+        // Leave the lease revision unchanged. Otherwise, all nodes would have to report again before a stop could be
+        // proven.
         SpareStep::Forgotten(nodes) => {
             known.spares.nodes.retain(|spare| !nodes.contains(&spare.node));
             None

@@ -128,7 +128,7 @@ fn check_traffic(spec: &WorkloadSpec, cluster: &dyn ClusterInfo) -> Result<(), R
         return Err(Refusal::new(code::WORKLOAD_INVALID, "the request buffer is too large", hint));
     }
     if spec.policy.mode().needs_lease() && spec.policy.drain_seconds != Policy::STRICT.drain_seconds {
-        // Older control nodes reject this entry with the same code.
+        // Use `WORKLOAD_INVALID`, because older control nodes reject this entry with that code.
         cluster.check_level(Level(3)).map_err(|refusal| {
             let found =
                 format!("--drain is not yet available for a single replica in strict mode; {}", refusal.message);
@@ -242,7 +242,8 @@ fn check_conflicts(
     let has_many_addresses = spec.http_consumers().any(|(_, addresses)| addresses.are_too_many_for_level_1());
     let is_past_level_1 = count > level_1::WORKLOADS_MAX || has_many_addresses;
     let sum = |of: fn(&WorkloadSpec) -> usize| of(spec) + others().map(|(_, known)| of(known)).sum::<usize>();
-    // Below level 5, a strict workload on one node counts too, because entries must keep their original result.
+    // Below format level 5, a strict workload on one node also counts as a lease, because old log entries must replay
+    // with the same result.
     let leases = if cluster.check_level(Level(5)).is_ok() {
         sum(|spec| (spec.policy.has_lease() && spec.only_node().is_none()).into())
     } else {
@@ -253,7 +254,8 @@ fn check_conflicts(
         (sum(routed_count), REPLICAS_REACHED_MAX as usize, "replicas without a lease that are reached through --from"),
         (sum(program_bytes), SPEC_BYTES_OF_ALL_MAX, "bytes of commands and variables"),
         (leases, LEASED_MAX, "leases (one per strict workload that may run on several nodes)"),
-        // Level 1 has no such rule, and its entries must keep their original result.
+        // Format level 1 did not have this limit. Apply it only to states that level 1 did not allow, so that old log
+        // entries replay with the same result.
         (if is_past_level_1 { sum(address_bytes) } else { 0 }, ADDRESS_BYTES_OF_ALL_MAX, "bytes of addresses"),
     ] {
         if found > limit {

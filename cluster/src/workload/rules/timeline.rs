@@ -243,7 +243,8 @@ impl Recorder<'_> {
             let is_moving = matches!(record.lease.wanted, Wanted::OnlyOn(to) if to != *node);
             replica.is_outgoing |= is_changing || is_moving;
         }
-        // The last replica is remembered even after it has stopped, because it shows why the next replica started.
+        // If no replica is running, keep the stopped replicas, because they are needed to explain why the next replica
+        // started.
         if replicas.values().any(KnownReplica::is_running) {
             replicas.retain(|node, replica| replica.is_running() || record.placements.contains_key(node));
         }

@@ -1,8 +1,8 @@
 //! The behavior of a relay that votes on a workload's spares.
 //!
 //! The relay votes for one spare per replica whose node is missing, and only while it cannot reach a leader. It stores
-//! every spare that it has ever voted for on disk. This lets it prove to a leader that an unreachable spare runs
-//! nothing, so a stop does not have to wait for that spare.
+//! every spare that it has ever voted for on disk. This lets it prove to a leader that an unreachable spare never took
+//! over, so a stop does not have to wait for that spare.
 
 use std::collections::BTreeSet;
 

@@ -1,8 +1,9 @@
 //! The logic of a spare that cannot reach a leader: it polls the voters in rounds, and decides when to request their
 //! votes.
 //!
-//! The spare times each absence itself, counting only rounds in which a majority responded. A spare that was cut off,
-//! or whose relays have just returned, therefore gives the other nodes the full time to return as well.
+//! The spare measures how long each node has been missing, counting only rounds in which a majority responded. If the
+//! spare was cut off, or its relays have just returned, the timers therefore start over, and the other nodes get the
+//! full time to reconnect as well.
 
 use std::collections::{BTreeMap, BTreeSet};
 

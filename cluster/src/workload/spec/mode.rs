@@ -12,7 +12,7 @@ pub enum Mode {
     Replicated,
 }
 
-/// Who decides on which nodes the replicas of a workload run.
+/// How the nodes that run a workload's replicas are chosen.
 #[doc(hidden)]
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Scheduling {

@@ -93,7 +93,8 @@ impl ProcessSettings {
     }
 }
 
-/// Directory services allow almost any name, so this rejects only names that no user database can store.
+/// Whether this is a possible user or group name, or a valid ID. Directory services allow almost any name, so this
+/// rejects only names that a user database cannot store.
 fn is_account(text: &str) -> bool {
     if text.bytes().all(|byte| byte.is_ascii_digit()) {
         // The kernel interprets -1 as "no change", both in 32 bits and in the 16 bits of its legacy calls.

@@ -101,7 +101,7 @@ pub struct WorkloadReport {
     #[doc(hidden)]
     #[serde(default, with = "Since::<5>")]
     pub failing: Vec<FailingAddress>,
-    /// The ID of the socket that listens on each host port which a replica on the node has or would need.
+    /// For each host port that a replica on the node uses or would need, the ID of the socket that is listening on it.
     #[doc(hidden)]
     #[serde(default, with = "Since::<5>")]
     pub sockets: BTreeMap<u16, u64>,
@@ -177,7 +177,7 @@ pub struct VoteReport {
 }
 
 impl WorkloadReport {
-    /// Why this host can never run a program, regardless of preparation or waiting.
+    /// Returns why this host can never run a program, if preparation or waiting would not help.
     #[must_use]
     pub fn obstacle(&self, program: &ProgramSpec) -> Option<&'static str> {
         if !self.is_host {
@@ -208,7 +208,8 @@ impl WorkloadReport {
         self.is_host && (!record.needs_preparation() || is_ready() && self.engine_problem().is_none())
     }
 
-    /// The node's report on a workload's original. Call this only on the report from the original's own node.
+    /// The node's report on the container or project that a workload adopted. Call this only on the report from the
+    /// node where it was adopted.
     #[must_use]
     pub fn original(&self, name: &Name, record: &WorkloadRecord) -> Option<&OriginalReport> {
         self.originals.get(name).filter(|report| report.added == record.added)

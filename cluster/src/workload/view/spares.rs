@@ -29,8 +29,8 @@ impl WorkloadRecord {
         !spare.is_leaving && is_listed && self.may_have_spares()
     }
 
-    /// The revision that a spare starts with. No leader would be available to roll it back, so this is the last proven
-    /// revision as long as a replica is running it.
+    /// The revision that a spare starts with. This is the last proven revision as long as a replica is running it,
+    /// because a spare takes over when there is no leader that could roll back a bad revision.
     pub(crate) fn spare_revision(&self) -> u32 {
         let runs = |number: &u32| {
             self.placements.values().any(|placement| !placement.is_leaving && placement.revision == *number)

@@ -49,7 +49,7 @@ pub(super) fn may_keep_sending(me: NodeId, view: &DataView, active: ActiveTransf
     if transfer.for_move != Some(change.id) {
         return false;
     }
-    // If the replica is stopping for an earlier attempt, this attempt would have to copy everything during the
-    // downtime.
+    // Once the replica is stopping, only the attempt that requested the stop may continue. Any other attempt would have
+    // to copy everything while the workload is down.
     change.step == ChangeStep::Copying || awaits_stop
 }

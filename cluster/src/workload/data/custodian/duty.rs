@@ -120,8 +120,9 @@ impl JobInputs<'_> {
         if let Origin::Moved(copy) | Origin::Promoted(copy) | Origin::PromotedIncomplete(copy) = ownership.origin {
             return RequiredJob::Run(Job::TakeOver { copy, since });
         }
-        // A cluster that was restored to a point before the first copy considers this host the owner, although another
-        // node may have newer data. Such a host therefore becomes the owner only if an owner change selected it.
+        // If the cluster was restored from a backup that predates the first copy, it considers this host the owner,
+        // although another node may have newer data. A host whose record says that it is not the owner therefore takes
+        // ownership only after a successful move or promotion.
         let knows_another_owner = record.is_some_and(|record| !record.is_owner());
         let is_chosen = ownership.outcome.as_ref().is_some_and(|outcome| outcome.failure.is_none());
         if knows_another_owner && !is_chosen {
@@ -163,7 +164,8 @@ impl JobInputs<'_> {
         let Some(failed) = self.failed else { return false };
         match failed.job {
             Job::StandBy { .. } => matches!(failed.trouble.kind, TroubleKind::Occupied | TroubleKind::Lost),
-            // Only the latest failure is kept, and this failure may have replaced a `StandBy` failure.
+            // `StepDown` may be running because `StandBy` failed. Only the latest failure is kept, so assume that it
+            // did.
             Job::StepDown { .. } => true,
             _ => false,
         }

@@ -51,7 +51,7 @@ pub enum Event {
     AwaitsStop,
     /// This node has opened a stream to send a copy, and is waiting for a response.
     Offered { from: NodeId },
-    /// The gate's pre-start check of the roots has failed.
+    /// The check of the roots that runs before a replica starts has failed.
     CheckFailed { kind: TroubleKind, reason: String },
     /// The timer set by [`Effect::WakeAt`] has fired, or the actor has started.
     Timer,
@@ -67,7 +67,8 @@ pub enum Effect {
     SendRest,
     /// Tell the node that offered a copy why this host rejects it.
     RefuseOffer { trouble: DataTrouble },
-    /// Publish this standing to the gate and the node's reports. If `is_news` is set, report to the leader immediately.
+    /// Publish this status for the pre-start check and the node's reports. If `is_news` is set, report to the leader
+    /// immediately.
     Publish { standing: Box<Standing>, is_news: bool },
     /// Send [`Event::Timer`] at this time, or never if it is `None`. Replaces any earlier timer.
     WakeAt { at: Option<MonotonicTime> },

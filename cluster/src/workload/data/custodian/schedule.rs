@@ -28,16 +28,16 @@ const RETRY_LATER: Duration = Duration::from_secs(30);
 /// The maximum backoff, unless the copy interval is shorter.
 const RETRY_MAX: Duration = Duration::from_mins(5);
 
-/// The number of attempts for a move's copy while the replica is running. A reload of the other node uses up one
-/// attempt.
+/// The number of attempts for a move's copy while the replica is running. Retries are needed because even a reload of
+/// the receiving node fails an attempt.
 const MOVE_TRIES: u32 = 3;
 
 const DAY_MS: u64 = 24 * 3_600_000;
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub(super) struct Schedule {
-    /// Whether the last copy in the host's record has been taken into account, which preserves the interval across a
-    /// restart.
+    /// Whether the schedule has been initialized from the last copy in the host's record. That preserves the copy
+    /// interval across a restart.
     has_used_record: bool,
     receivers: BTreeMap<NodeId, Receiver>,
     move_tries: Option<MoveTries>,
@@ -155,7 +155,8 @@ impl Schedule {
             due_at = receiver.retry_at;
             if let Some(last_copy) = &receiver.last_copy {
                 due_at = due_at.max(last_copy.reaches_age(view.copy_every));
-                // The first copy of each day is thorough, which avoids storing the time of the last thorough copy.
+                // The first copy of each day is thorough, which means that both hosts hash all files. Tying this to the
+                // day avoids storing the time of the last thorough copy.
                 is_thorough = day_number(view.added, last_copy.taken) != day_number(view.added, turn.wall);
             }
         }

@@ -15,7 +15,8 @@ use crate::{
     },
 };
 
-/// The reason that nothing starts on a host that has no view of the data and is not the owner according to its record.
+/// The reason to block starts on a host whose record says that it is not the owner, when the cluster provides no view
+/// of the data.
 const NOT_THE_OWNER: &str =
     "this host has only a standby copy or a former owner's data, and the cluster has no record of another owner";
 
@@ -47,7 +48,7 @@ pub struct Recorded {
 /// A completed copy, with the timestamps needed to compute its age.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct KnownCopy {
-    /// Its `age_seconds` is not filled in.
+    /// The report on the copy. Its `age_seconds` is filled in only when the report is sent.
     pub report: CopyReport,
     /// The point in time at which the copy matched the owner's files.
     pub taken: WallTime,
@@ -79,8 +80,8 @@ pub struct ActiveTransfer {
 impl Standing {
     /// Returns the reason, if any, that nothing may currently start on this host's data.
     ///
-    /// `view` is the latest view, which may not be on disk yet. `passes_check` is the result of the gate's own check of
-    /// the roots, which may be more recent than the custodian's check.
+    /// `view` is the latest view, which may not be on disk yet. `passes_check` is the result of the caller's own
+    /// pre-start check of the roots, which may be more recent than the custodian's check.
     #[must_use]
     pub fn obstacle(
         &self,
@@ -141,7 +142,8 @@ impl Standing {
             ..DataReport::default()
         };
 
-        // Without a view, the host reports only a record that forbids a start.
+        // Without a view, report only if the host's record shows that another node is the owner, which blocks starts
+        // here.
         let Some(view) = view else {
             if !self.has_read_record || !self.knows_another_owner(added) {
                 return None;
@@ -152,15 +154,16 @@ impl Standing {
         };
         let ownership = &view.ownership;
 
-        // Operators need to know about an unreadable record. After a restore, however, a leader that is unsure of the
-        // owner would take such a report to mean that the host has no record.
+        // If the record is unreadable, report the error so that operators see it. The exception is when the owner is
+        // uncertain after a cluster restore, because the leader would conclude from the report that this host has no
+        // record.
         let tells_why_unread = self.trouble.is_some() && !ownership.is_doubted;
         if !self.has_read_record && !tells_why_unread {
             return None;
         }
 
-        // A promotion uses the copy that the standby reports together with the new term. The standby therefore
-        // withholds that term until it has checked the copy.
+        // The leader promotes whichever copy the standby reports together with the new term. The standby therefore
+        // reports a lower term until it has checked its copy.
         let is_fenced = ownership.change.is_some_and(|change| change.to == me && change.step == ChangeStep::Fencing);
         if is_fenced && report.role == Some(DataRole::Standby) && !self.has_checked_roots(view) {
             report.term = report.term.min(ownership.term.saturating_sub(1));
@@ -199,7 +202,8 @@ impl Standing {
         self.record = record;
     }
 
-    /// Whether the leader may be waiting for this change. It never waits for the start of a regular copy.
+    /// Whether the change since `before` must be reported immediately, because the leader may be waiting for it. The
+    /// leader never waits for the start of a regular copy.
     pub(super) fn needs_report_after(&self, before: &Self) -> bool {
         self.without_ordinary_copy() != before.without_ordinary_copy()
     }
@@ -236,7 +240,7 @@ impl KnownCopy {
 }
 
 impl ActiveTransfer {
-    /// The actor fills in the progress.
+    /// Builds the report with zero progress. The actor fills in the byte counts.
     const fn report(self) -> SendingReport {
         SendingReport {
             to: self.transfer.to,

@@ -45,7 +45,8 @@ impl State {
         *self = Self::Running(running);
     }
 
-    /// A job that is being canceled may still request the stop, which is ignored.
+    /// Enters `AwaitingStop` if a job is running. A job that is being canceled may still request the stop, and that
+    /// request is ignored.
     pub(super) fn await_stop(&mut self) {
         if let Self::Running(running) = self {
             *self = Self::AwaitingStop(running.clone());
@@ -64,12 +65,12 @@ impl State {
         }
     }
 
-    /// A job that succeeds returns the record.
+    /// Enters `Idle`. The cached record is current, because a job that succeeds returns the record.
     pub(super) fn complete(&mut self) {
         *self = Self::Idle;
     }
 
-    /// An unfinished job may still have changed the record.
+    /// Enters `Unread`, because an unfinished job may still have changed the record.
     pub(super) fn abandon(&mut self) {
         *self = Self::Unread;
     }

@@ -42,7 +42,7 @@ pub struct Watched {
     #[doc(hidden)]
     #[serde(default, with = "Since::<3>")]
     pub run: u32,
-    /// Whether the replica is an adopted original that has not been changed.
+    /// Whether the replica is still the adopted container or project, with no changes.
     #[doc(hidden)]
     #[serde(default, with = "Since::<3>")]
     pub is_adopted: bool,

@@ -56,8 +56,8 @@ impl Claimant {
         self.policy.admits(self.me) && !self.is_unprepared
     }
 
-    /// Chooses a new epoch, and persists it before contacting the voters. Otherwise, a restarted node could request the
-    /// same epoch twice, and win it after it had been released.
+    /// Chooses a new epoch, and persists it before contacting the voters. Otherwise, a node that restarts could request
+    /// the same epoch again, and win it after it had told the voters that this epoch had ended.
     pub(super) fn claim_next_epoch(&mut self, now: MonotonicTime, effects: &mut Vec<Effect>) {
         let highest_shown = self.promises.highest(&self.policy, now);
         let lowest_of_voters = Epoch::of_voters(self.policy.voters_version);

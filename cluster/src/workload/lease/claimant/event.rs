@@ -12,7 +12,7 @@ use crate::workload::lease::{Answer, Ask, Epoch, LeasePolicy, VoterId, VoterView
 pub enum Cause {
     /// The replica exited on its own.
     Exited,
-    /// Its keeper has stopped it, or it was never started.
+    /// The keeper (the watchdog process) stopped the replica, or the replica was never started.
     Kept,
     /// It was told to stop so that another one starts in its place, on the same node.
     Replaced,
@@ -28,14 +28,14 @@ pub enum Event {
     Written { epoch: Epoch },
     /// A voter has responded to a poll.
     Viewed {
-        /// The voter.
+        /// The voter that responded.
         from: VoterId,
-        /// Its state.
+        /// The voter's current promise and epoch.
         view: VoterView,
     },
     /// A voter has responded to a request for its promise.
     Answered {
-        /// The voter.
+        /// The voter that responded.
         from: VoterId,
         answer: Answer,
     },
@@ -57,7 +57,7 @@ pub enum Event {
         epoch: Epoch,
         /// The restart delay.
         wait: Duration,
-        /// Whether it never became healthy, so that another node should try.
+        /// Whether the replica never became healthy. If so, another node should try.
         moves: bool,
     },
     /// Whether the host could start the workload's containers now.
@@ -74,14 +74,14 @@ pub enum Effect {
     Write { epoch: Epoch },
     /// Poll a voter for its state.
     Look {
-        /// The voter.
+        /// The voter to poll.
         to: VoterId,
         /// The revision of the policy that this node knows.
         revision: u64,
     },
     /// Ask a voter for its promise.
     Ask {
-        /// The voter.
+        /// The voter to ask.
         to: VoterId,
         /// The request.
         ask: Box<Ask>,

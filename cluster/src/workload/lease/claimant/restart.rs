@@ -40,8 +40,7 @@ impl Claimant {
                 Cause::Kept => false,
             };
             if starts_again {
-                // The node need not wait for the voters to be free, because a promise to it does not block its next
-                // epoch.
+                // Skip polling the voters. Their promises are to this node, so they do not block its next epoch.
                 self.claim_next_epoch(now, effects);
                 return;
             }
@@ -80,10 +79,11 @@ impl Claimant {
         if fails_often {
             self.release_lease(now, epoch, wait.max(self.yield_delay()), effects);
         } else if wait >= self.terms.duration {
-            // The promises would expire during the wait in any case.
+            // Release the promises, because they would expire during the wait in any case.
             self.release_lease(now, epoch, wait, effects);
         } else {
-            // The node keeps the promises, so the workload stays here if they outlast the wait.
+            // Do not release the promises. Other nodes then cannot take the lease during the wait, and the workload
+            // restarts here if the promises outlast it.
             self.phase = Phase::Looking;
             self.waits_until = now.saturating_add(wait);
             self.forget_responses();

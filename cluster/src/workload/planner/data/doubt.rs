@@ -1,5 +1,5 @@
-//! Determines who owns the data after a restore. The backup may predate moves and promotions that only the hosts
-//! remember.
+//! Determines who owns the data after a cluster restore. The backup may predate moves and promotions that only the
+//! hosts have recorded.
 
 use super::owned::OwnershipFacts;
 use crate::{
@@ -11,8 +11,9 @@ use crate::{
     },
 };
 
-/// Resolves the owner once every node has reported. If a host knows a term that neither the log nor an owner knows, the
-/// owner stays uncertain, because that term's owner may be lost. The operator must then promote a node.
+/// Resolves the owner once every node has reported. If a host reports a term that is higher than both the log's term
+/// and the latest owner's term, that term had another owner, which may be lost. The owner then stays uncertain, and the
+/// operator must promote a node.
 pub(in crate::workload::planner) fn resolve_owner(facts: Facts<'_>) -> Answer {
     let Some(owned) = OwnershipFacts::new(facts) else { return Answer::Nothing };
     let ownership = owned.ownership;
@@ -30,12 +31,14 @@ pub(in crate::workload::planner) fn resolve_owner(facts: Facts<'_>) -> Answer {
     let (owner, since) = shown.unwrap_or(logged);
     let owners_term = shown.and_then(|(node, _)| owned.report(node)).map_or(0, |report| report.term);
     let known_term = owners_term.max(ownership.term);
-    // Every genuine term is the index of an entry from before the owner became uncertain.
+    // A term is the index of a log entry, so every genuine term is lower than the entry that marked the owner as
+    // uncertain. Do not trust a report that claims a higher term.
     if since >= ownership.revision || reports.iter().any(|(_, report)| report.term > known_term) {
         return Answer::NotYet(Reason::RestoreUnresolved);
     }
 
-    // The sender of a move may not have learned yet that it is now the standby.
+    // After a move, the old owner may still report itself as the owner, because it has not learned yet that it is now
+    // the standby. It must not be treated as a replaced owner.
     let has_moved = (owner, since) == logged && matches!(ownership.origin, Origin::Moved(_));
     let mut replaced = Vec::new();
     for &(node, report) in &reports {
@@ -49,7 +52,8 @@ pub(in crate::workload::planner) fn resolve_owner(facts: Facts<'_>) -> Answer {
             replaced.push(node);
         }
     }
-    // A copy from the owner's term shows that an owner without a record has lost it.
+    // If any host has a copy from the owner's term, the owner must have written its record. A missing record then means
+    // that the owner has lost its data.
     let has_sent = reports.iter().any(|(_, report)| report.copy.is_some_and(|copy| copy.generation.term >= since));
     let is_recorded = shown.is_some() || ownership.is_recorded || has_sent;
     owned.propose(DataStep::Resolved { owner, since, is_recorded, replaced })

@@ -75,7 +75,8 @@ pub(in crate::workload::planner) fn continue_move(facts: Facts<'_>) -> Answer {
     owned.abort_change(owner, &format!("has come no further for {} min", allowed.as_secs() / 60))
 }
 
-/// The final copy, which contains every write, once no replica is left.
+/// Returns the move's final copy, which contains every write, once the replica has stopped and the destination has
+/// received that copy.
 ///
 /// The owner sends this copy only after its replica has stopped, so the reports of both nodes prove the stop. Proof
 /// from the voters would reach the leader seconds later, and the lease makes the next replica wait in any case.
@@ -112,7 +113,8 @@ fn find_failure(owned: OwnershipFacts<'_>, change: OwnerChange) -> Option<(NodeI
     if let Some(why) = planner.last_report(to).and_then(|report| report.obstacle(&record.spec.program)) {
         return Some((to, format!("cannot start the workload: {why}")));
     }
-    // The node retries the pull when it learns of the move, and the operator may have fixed the cause.
+    // The destination retries a failed image pull when it learns of the move, and the operator may have fixed the
+    // cause. Count a pull failure only after the node has had time to retry and report.
     let has_tried_again = record.is_wanted() && owned.stalled_for() >= REPORT_LASTS;
     if has_tried_again && let Some(why) = owned.facts.images(record.history.active()).failure(to) {
         return Some((to, format!("cannot start the workload: {why}")));

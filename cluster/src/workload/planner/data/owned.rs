@@ -51,7 +51,8 @@ impl<'a> OwnershipFacts<'a> {
         report.copy.filter(|copy| copy.generation.term <= self.ownership.term)
     }
 
-    /// Why the owner can neither use nor send its data, although it has reported.
+    /// Returns why the owner can neither use nor send its data, if the reports show such a problem. An owner that is
+    /// merely unreachable has no such reason.
     pub(super) fn loss_reason(self) -> Option<&'a str> {
         let owner = self.ownership.owner;
         if let Some(trouble) = self.report(owner).and_then(|report| report.trouble.as_ref())
@@ -175,8 +176,8 @@ impl<'a> OwnershipFacts<'a> {
         }
     }
 
-    /// The remaining backoff, which applies only after a failure with the same cause. A promotion must not be delayed
-    /// by an operator's cancellation, or by a drain that ran out of disk space.
+    /// Returns the remaining backoff, which applies only if the last owner change had the same cause. For example, a
+    /// promotion must not be delayed because an operator canceled a move, or because a drain ran out of disk space.
     fn time_until_retry(self, cause: ChangeCause) -> Duration {
         let last_cause = self.ownership.outcome.as_ref().map(|outcome| outcome.change.cause);
         if last_cause != Some(cause) {

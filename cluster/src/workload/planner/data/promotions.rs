@@ -23,7 +23,8 @@ pub(super) enum PromotionBlocker {
     /// The node to promote has not reported on the data.
     NoReport,
     NoCopy,
-    /// After a restore, this node turns out to have owned the data in a later term.
+    /// After a cluster restore, the given node turns out to have owned the data in a later term than the node to
+    /// promote.
     LaterOwner(NodeId),
 }
 
@@ -37,7 +38,8 @@ pub(in crate::workload::planner) fn begin_automatic_promotion(facts: Facts<'_>) 
     match choose_node_to_promote(owned) {
         Ok(to) => owned.begin_change(to, ChangeCause::AutomaticPromotion),
         Err(reason) if owned.is_unreachable(owner) => Answer::NotYet(reason),
-        // An owner that still reports never counts as unreachable, so only an operator can replace it.
+        // The owner has lost its data but is still reporting. Automatic promotion requires an unreachable owner, so
+        // only an operator can replace it.
         Err(_) if owned.loss_reason().is_some() => Answer::NotYet(Reason::OwnerUnavailable { owner }),
         Err(_) => Answer::Nothing,
     }
@@ -100,7 +102,8 @@ pub(in crate::workload::planner) fn continue_promotion(facts: Facts<'_>) -> Answ
     }
     let owner = owned.ownership.owner;
     let to = change.to;
-    // An operator may know that the owner is dead before its last report expires, so only a later report counts.
+    // An operator may know that the owner is dead before its last report expires. Abort the promotion only if the owner
+    // has reported since the promotion last made progress.
     let has_owner_reported_since = facts.silence(owner) < owned.stalled_for();
     match find_blocker(owned, to) {
         Some(PromotionBlocker::OwnerResponds) if has_owner_reported_since => {
@@ -134,7 +137,8 @@ fn take_next_step(owned: OwnershipFacts<'_>, change: OwnerChange) -> Answer {
     }
     // Once the standby reports the new term, it accepts nothing more from the old owner.
     if owned.report(to).is_none_or(|report| report.term != ownership.term) {
-        // Files that are in the way of a restore stay there until the operator moves them.
+        // If existing files block the standby's takeover for a restore, abort instead of waiting, because only the
+        // operator can move those files.
         if let Some(trouble) = owned.report(to).and_then(|report| report.trouble.as_ref())
             && trouble.kind == TroubleKind::Occupied
             && owned.facts.record.is_promoting_for_restore()
@@ -187,9 +191,11 @@ fn wait_or_abort(owned: OwnershipFacts<'_>, change: OwnerChange, reason: Reason)
 
 pub(super) fn find_blocker(owned: OwnershipFacts<'_>, node: NodeId) -> Option<PromotionBlocker> {
     let ownership = owned.ownership;
-    // Only the operator can know whether a former owner has the better data.
+    // A former owner may be promoted even if the current owner is healthy, because only the operator can know which of
+    // the two has the better data.
     let was_owner = ownership.replaced.contains_key(&node);
-    // Manually restored files do not have to keep appearing lost while the promotion that accepts them is in progress.
+    // An operator can restore the owner's files manually and promote the owner to accept them. The owner may stop
+    // reporting data loss during that promotion, which must not abort it.
     let is_accepting_own_files = node == ownership.owner && ownership.change.is_some();
     if !ownership.is_doubted && !was_owner && !is_accepting_own_files && owned.is_owner_healthy() {
         return Some(PromotionBlocker::OwnerResponds);
@@ -210,7 +216,7 @@ pub(super) fn find_blocker(owned: OwnershipFacts<'_>, node: NodeId) -> Option<Pr
     if has_files { None } else { Some(PromotionBlocker::NoCopy) }
 }
 
-/// Whether an owner that started in this term is more recent than all data on the reporting node.
+/// Whether an owner that took over in `term` is more recent than all data on the node that sent `report`.
 const fn is_later_than(term: u64, report: &DataReport) -> bool {
     match report.role {
         Some(DataRole::Owner { since }) => term > since,

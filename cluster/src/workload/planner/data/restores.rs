@@ -19,7 +19,8 @@ pub(in crate::workload::planner) fn continue_restore(facts: Facts<'_>) -> Answer
     let propose = |step| Answer::Change(Change::Restore { id: restore.id, step });
     match reported_state(facts, restore) {
         Some(ErrandState::Restored(result)) => propose(RestoreStep::Ended(result.clone())),
-        // Only the host knows whether its files are consistent, so a stopped workload waits for the host indefinitely.
+        // Only the host knows whether its partly restored files are consistent. Once writing has started, the workload
+        // therefore stays stopped until the host reports, with no timeout.
         _ if restore.is_writing => Answer::NotYet(Reason::RestoreWriting { node }),
         Some(ErrandState::Verified) if !restore.replaces_files() => Answer::NotYet(Reason::RestorePreparing { node }),
         Some(ErrandState::Verified) if awaits_update(facts) => Answer::NotYet(Reason::RestoreAwaitsUpdate),
@@ -34,8 +35,8 @@ pub(in crate::workload::planner) fn continue_restore(facts: Facts<'_>) -> Answer
     }
 }
 
-/// Whether the restore has to wait for an update. It does not wait if the data is lost, because the update cannot
-/// finish then, unless a command of the update is still running.
+/// Whether the restore has to wait for an update. If the data is lost, the update cannot finish, so the restore waits
+/// only for a `--before-rollout` command that is still running.
 fn awaits_update(facts: Facts<'_>) -> bool {
     let is_data_lost = facts.record.restores.is_awaited
         || OwnershipFacts::new(facts).is_some_and(|owned| owned.loss_reason().is_some());

@@ -25,7 +25,8 @@ pub(in crate::workload::planner) fn observe_data(facts: Facts<'_>) -> Option<See
     Some(seen)
 }
 
-/// An owner that is cut off from the control nodes still shows that it is alive by renewing its lease.
+/// Updates when the owner was last alive, and until when it may have written. The voters' reports count too, because an
+/// owner that is cut off from the control nodes still renews its lease.
 fn observe_owner(owned: OwnershipFacts<'_>, seen: &mut SeenData) {
     let Facts { planner, now, name, record } = owned.facts;
     let mut watching_voters = 0;
@@ -42,7 +43,8 @@ fn observe_owner(owned: OwnershipFacts<'_>, seen: &mut SeenData) {
             seen.wrote = seen.wrote.max(promise_ends);
         }
     }
-    // Only a majority of the voters can show that the owner holds no lease. Otherwise, the owner counts as alive.
+    // It takes reports from a majority of the voters, and a confirmed lease, to prove that the owner is not running.
+    // Without that proof, assume that the owner is alive now.
     let may_run_unseen = watching_voters < record.lease.majority() || record.unconfirmed().is_some();
     let last_report = planner.reports.get(&owned.ownership.owner).map(|heard| heard.last);
     let last_sign = if may_run_unseen { Some(now) } else { last_report };

@@ -70,8 +70,8 @@ impl Fleet {
     }
 }
 
-// AV-20, AV-35: a lost node's replica is replaced after the replacement delay, and only then given up.
-// AV-32, with `stopping_a_replicated_workload_waits_for_every_node`, `failing_replica_moves_to_another_node`,
+// AV-20, AV-35: a lost node's replica is replaced after the replacement delay, and only then told to stop. AV-32, with
+// `stopping_a_replicated_workload_waits_for_every_node`, `failing_replica_moves_to_another_node`,
 // `failed_failback_is_retried` and `replica_count_converges_after_faults`.
 #[test]
 fn av35_a_lost_replica_is_replaced() {
@@ -94,7 +94,8 @@ fn av35_a_lost_replica_is_replaced() {
     assert_eq!(fleet.serve(1_000, &[4, 5], &[]), None);
 }
 
-// A program that fails to come up on just one node moves to another node. A program that comes up nowhere stays.
+// A program that fails to come up on just one node moves to another node. A program that fails on every node is not
+// moved.
 #[test]
 fn failing_replica_moves_to_another_node() {
     let mut fleet = fleet(Policy::default());
@@ -239,7 +240,7 @@ fn av20_a_surge_keeps_all_replicas_serving() {
             "the old replica must free its capacity first"
         );
         fleet.record().placements.remove(&NodeId(old));
-        // Only the two others are free.
+        // Keep the vacated node from being chosen again, so that only nodes 4 and 5 are ever free.
         fleet.planner.agreed.nodes.get_mut(&NodeId(old)).unwrap().may_run = false;
     }
     assert_eq!(

@@ -38,7 +38,8 @@ pub(in crate::workload) fn pin(
     check_own(name, spec)?;
     let mut pinned = BTreeMap::new();
     for (link, port) in &spec.links {
-        // A workload that gives its original back is about to be removed.
+        // Reject a link to a workload that is giving its adopted containers back, because that workload is about to be
+        // removed.
         let stays =
             |record: &&WorkloadRecord| record.adoption.as_ref().is_none_or(|adoption| !adoption.state.is_ending());
         let other = records.workloads.get(link).filter(stays).map(|record| &record.spec);
@@ -148,7 +149,8 @@ fn target_port(link: &Name, workload: Option<&WorkloadSpec>, cluster: &dyn Clust
     }
 }
 
-/// A program that listens on all addresses cannot share its port with a link's listener.
+/// Rejects port 0 and the workload's own port for a link. A program that listens on all addresses cannot share its port
+/// with a link's listener.
 fn check_port(name: &Name, spec: &WorkloadSpec, link: &Name, port: u16) -> Result<(), Refusal> {
     let other = spec.port.and_then(|own| own.checked_add(1)).unwrap_or(1_024);
     let found = match port {
@@ -159,7 +161,8 @@ fn check_port(name: &Name, spec: &WorkloadSpec, link: &Name, port: u16) -> Resul
     invalid(found, format!("Use a different port for the link inside the containers: --link {link}:{other}"))
 }
 
-/// Relays keep a route for each pair of a host and a node at the other end of one of its links.
+/// Enforces the cluster-wide limits on container links. Relays keep a route from each host to each node at the other
+/// end of that host's links.
 fn check_capacity(records: &WorkloadRecords, name: &Name, spec: &WorkloadSpec) -> Result<(), Refusal> {
     let mut specs: BTreeMap<&Name, &WorkloadSpec> =
         records.workloads.iter().map(|(name, record)| (name, &record.spec)).collect_map();

@@ -55,7 +55,8 @@ pub(crate) fn restore(
     }
 }
 
-/// Rolls back immediately. Secrets keep their current values, because an earlier value may have been replaced after a leak.
+/// Rolls back to a revision for a restore, on all nodes at the same time. Secrets keep their current values, because an
+/// earlier value may have been replaced after a leak.
 fn use_revision(
     records: &mut WorkloadRecords,
     entry: Entry,
@@ -68,7 +69,8 @@ fn use_revision(
     if number == known.history().current {
         return Ok(Applied::Unchanged);
     }
-    // A former owner may have kept this revision's volumes, but the restore provides them again.
+    // This revision's volumes may have been left behind on a former owner. That does not prevent the rollback, because
+    // the restore recreates them.
     if let Some(ownership) = &mut known.ownership {
         ownership.stale_revisions.remove(&number);
     }
@@ -84,7 +86,8 @@ fn use_revision(
     Ok(applied)
 }
 
-/// Starts a promotion and a restore in one entry. They share its index as their id, which is how they are paired.
+/// Starts a promotion and a restore in one log entry. Both use the entry's index as their ID, which is how the rules
+/// recognize that they belong together.
 fn restore_on_standby(
     records: &mut WorkloadRecords,
     entry: Entry,
@@ -94,7 +97,7 @@ fn restore_on_standby(
     cluster: &dyn ClusterInfo,
 ) -> Result<Applied, Refusal> {
     let known = records.workloads.get(name).ok_or_else(|| unknown(name))?;
-    // A retry after a lost response gets the same response.
+    // Be idempotent, because a client resends the command if the response is lost.
     if known.restores.current.as_ref().is_some_and(|restore| restore.node == node && restore.order == order) {
         return Ok(Applied::Unchanged);
     }
@@ -182,7 +185,7 @@ fn check_promotion(
     if !known.spec.on.contains(&node) {
         return Err(not_listed(name, node, cluster));
     }
-    // The placement of an owner that was declared off has been removed.
+    // If the owner was marked as lost (`--off`) and its placement has been removed, it cannot be running a replica.
     let is_owner_off = cluster.is_vacant(ownership.owner) && known.placements.is_empty();
     let may_run_unleased = !known.has_lease() && !is_owner_off;
     let may_outlast = known.stopped.is_none() && (may_run_unleased || known.unconfirmed().is_some());
@@ -290,7 +293,7 @@ pub(crate) fn begin_move(
     Ok(Applied::audited(format!("workload {name} is to move to {to} with its data")))
 }
 
-/// Rejects giving an original back if its host does not have the latest data.
+/// Rejects giving an adopted container or project back if its host does not have the latest data.
 pub(crate) fn check_release_original(
     name: &Name,
     known: &WorkloadRecord,

@@ -89,8 +89,9 @@ pub(crate) fn check(name: &Name, spec: &WorkloadSpec) -> Result<(), Refusal> {
             format!("{after} s is too short for automatic promotion: a reboot could make {name} lose its latest data"),
             format!("Use at least {PROMOTE_AFTER_SECONDS_MIN} seconds: --promote-after 600"),
         ),
-        // A limit below the lease duration is accepted, as in earlier releases, although no copy can meet it after a
-        // running owner is lost. The survival verdict reports that such a workload needs an operator.
+        // After a running owner is lost, the loss is counted up to the end of its lease, so a limit below the lease
+        // duration can never be met. Such a limit is still accepted, as in earlier releases, and the survival verdict
+        // reports that the workload needs an operator.
         (_, Some(loss)) if u64::from(loss) < every => invalid(
             format!(
                 "a promotion could rarely meet a loss limit of {loss} s, because {name} is only copied every {every} s"
@@ -101,8 +102,9 @@ pub(crate) fn check(name: &Name, spec: &WorkloadSpec) -> Result<(), Refusal> {
     }
 }
 
-/// A `--max-loss` value that allows for a late copy. The leader counts the loss up to the end of the owner's lease,
-/// which matters if copies are frequent.
+/// Returns the `--max-loss` value to recommend, which allows for one late copy. The leader assumes that a lost owner
+/// kept writing until its lease expired, so the value also covers the lease duration. That matters if copies are
+/// frequent.
 fn advised_loss_seconds(every: u64, failover: FailoverSpeed) -> u64 {
     let after_last_copy = failover.terms().duration + REPORT_INTERVAL;
     2 * every + every.max(after_last_copy.as_secs())
@@ -193,7 +195,8 @@ fn check_policy(name: &Name, spec: &WorkloadSpec) -> Result<(), Refusal> {
     ))
 }
 
-/// A single-node workload may mount anything, unless another workload's copies are written there.
+/// Rejects data roots that a copy could damage: system directories, and roots that overlap with another workload's
+/// data. A single-node workload may mount anything, unless another workload's copies are written there.
 fn check_roots(records: &WorkloadRecords, name: &Name, spec: &WorkloadSpec, roots: &[DataRoot]) -> Result<(), Refusal> {
     let is_copied = spec.on.len() > 1;
     let is_system = |root: &&DataRoot| {

@@ -94,7 +94,8 @@ pub(crate) fn advance(
         }
         (DataStep::Committed { origin: Origin::Own, .. }, Some(ChangeStep::Fencing)) if is_for_restore => {
             commit(known, entry, Origin::Own, cluster);
-            // The new owner then counts as having lost the data, so it starts nothing and keeps all its copies.
+            // The new owner has no record of its role yet, so setting this flag makes it consider its data lost. Until
+            // the restore ends, it then starts nothing and keeps all its copies.
             known.ownership.as_mut()?.is_recorded = true;
             return Some(format!("has {} promoted, for a restore", name_of(change?.to, cluster)));
         }
@@ -118,7 +119,8 @@ pub(crate) fn advance(
     None
 }
 
-/// Makes the change's destination the owner. No replica is running, and none can start under an earlier revision.
+/// Makes the destination of the owner change the new owner. At this point, no replica is running, and none can start
+/// under an earlier lease revision.
 fn commit(known: &mut WorkloadRecord, entry: Entry, origin: Origin, cluster: &dyn ClusterInfo) -> Option<()> {
     let roots = known.data_roots();
     let has_come = |root: &DataRoot| roots.iter().any(|outer| outer.contains(root));
@@ -130,8 +132,8 @@ fn commit(known: &mut WorkloadRecord, entry: Entry, origin: Origin, cluster: &dy
     let standby = if matches!(origin, Origin::Moved(_)) {
         Some(old)
     } else {
-        // An owner that is not listed has been removed from the cluster, and an owner that is waiting for a host has no
-        // files.
+        // Remember that the old owner still has files. That does not apply if it was removed from the cluster (it is
+        // then no longer listed), or if its host is gone and has not been replaced yet.
         if known.spec.on.contains(&old) && !cluster.is_vacant(old) {
             ownership.replaced.insert(old, entry.at);
         }
@@ -159,7 +161,8 @@ fn commit(known: &mut WorkloadRecord, entry: Entry, origin: Origin, cluster: &dy
     Some(())
 }
 
-/// Resolves the uncertain owner after a restore, in a term that no host knows yet.
+/// Records the owner that the hosts' reports identified after a cluster restore, and starts a term that is higher than
+/// any that a host has seen.
 fn resolve(known: &mut WorkloadRecord, entry: Entry, owner: NodeId, since: u64, replaced: &[NodeId]) {
     let Some(ownership) = known.ownership.as_deref_mut() else { return };
     let old = ownership.owner;

@@ -29,7 +29,8 @@ pub(crate) fn remember(
     let Some(node) = removed.data_host() else { return };
     let mut outdated: BTreeSet<NodeId> = removed.data_nodes();
     let mut added = removed.added;
-    // A workload without a standby left its predecessor's copies unchanged.
+    // The removed workload had no standby, so it never updated the copies left by an earlier workload with this name.
+    // Keep tracking those copies.
     if removed.ownership.is_none()
         && let Some(earlier) = records.last_owners.get(name)
     {

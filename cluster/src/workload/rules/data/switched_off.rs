@@ -1,5 +1,5 @@
-//! Handles the data of hosts that an operator has declared off, so that nothing starts on a replacement host's empty
-//! disk.
+//! Handles the data on hosts that an operator has marked as lost (`--off`), so that no replica starts on a replacement
+//! host's empty disk.
 
 use std::collections::BTreeSet;
 
@@ -17,7 +17,7 @@ use crate::{
     },
 };
 
-/// Records that these nodes have none of their predecessors' files.
+/// Records that the hosts of the nodes in `empty` are lost, so their replacements start with empty disks.
 pub(crate) fn record_lost_disks(known: &mut WorkloadRecord, entry: Entry, empty: &BTreeSet<NodeId>) {
     let data_nodes = known.data_nodes();
     let Some(ownership) = known.ownership.as_deref_mut() else {
@@ -34,11 +34,13 @@ pub(crate) fn record_lost_disks(known: &mut WorkloadRecord, entry: Entry, empty:
     ownership.discarding.retain(|node| !empty.contains(node));
     let is_owner_lost = empty.contains(&ownership.owner);
     if is_owner_lost {
-        // Otherwise, the new host would treat its empty disk as the data, and send it to the standby.
+        // With this flag, the new host treats its missing ownership record as data loss. Otherwise, it would treat its
+        // empty disk as authoritative and replicate it to the standby.
         ownership.is_recorded = true;
     }
     if data_nodes.is_subset(empty) {
-        // No host is left that could know a later owner.
+        // After a cluster restore, the owner is uncertain because a host may have a record of a newer owner. All hosts
+        // that had the data are lost, so no such record can exist.
         ownership.is_doubted = false;
     }
     let Some(change) = ownership.change else { return };
@@ -47,8 +49,8 @@ pub(crate) fn record_lost_disks(known: &mut WorkloadRecord, entry: Entry, empty:
     }
 }
 
-/// Replaces an owner that has no host with a listed node. That node then counts as having lost the data, so nothing
-/// starts before a restore.
+/// Transfers ownership from a node whose host is gone to another of the workload's `--on` nodes. The new owner is
+/// marked as having lost the data, so the workload stays stopped until it is restored.
 pub(crate) fn choose_host(
     known: &mut WorkloadRecord,
     entry: Entry,
@@ -88,7 +90,8 @@ pub(crate) fn choose_host(
     ownership.since = entry.version.0;
     ownership.revision = entry.version.0;
     ownership.origin = Origin::Own;
-    // A former standby becomes the owner of its restored files only if an owner change selected it.
+    // Record a completed promotion. Without one, a former standby would refuse to take ownership of the restored files,
+    // because its own record says that another node is the owner.
     let change = OwnerChange {
         id: entry.version,
         began: entry.at,

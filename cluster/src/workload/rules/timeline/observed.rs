@@ -111,7 +111,8 @@ impl Recorder<'_> {
         if explained.is_empty() {
             explained.extend(self.open_for_unannounced(node, replica.version, since, drained));
         }
-        // If the leader did not place the replica, its node decided: after an election, a crash or a vote for a spare.
+        // Use the trace of the leader's placement, if there is one. Otherwise, the node started the replica on its own:
+        // after an election, after a crash, or as a spare that the voters approved.
         let placed = self.timeline.placement_traces.remove(&node).filter(|_| !self.record.has_lease());
         let trace = placed.unwrap_or_else(|| takeover_trace(self.name, node, replica.epoch));
         for index in explained {
@@ -122,7 +123,8 @@ impl Recorder<'_> {
             if matches!(known.kind, Kind::Failover | Kind::Restart) {
                 known.kind = if known.from == name { Kind::Restart } else { Kind::Failover };
             }
-            // The takeover may have happened while there was no leader.
+            // The takeover may have happened while there was no leader, and thus before this leader noticed the loss.
+            // Make sure that the entry does not begin after the replica started.
             if known.cause == (Cause::Unreachable { has_reported: false }) {
                 known.began = known.began.min(since);
             }
@@ -130,7 +132,7 @@ impl Recorder<'_> {
         self.timeline.replicas.insert(node, replica);
     }
 
-    /// The indices of the open moves, failbacks and promotions that lead to this node.
+    /// The indices of the open moves, failbacks and promotions whose destination is this node.
     fn planned_arrivals(&self, node: NodeId) -> Vec<usize> {
         let node = Some(self.node_name(node));
         let mut indices = Vec::new();
@@ -143,8 +145,8 @@ impl Recorder<'_> {
         indices
     }
 
-    /// The index of the entry whose lost replica is replaced by a new replica on this node. Without a lease, a node
-    /// that already had a replica replaces only its own.
+    /// Returns the index of the entry for the lost replica that a new replica on this node replaces. Without a lease, a
+    /// node that already had a replica can replace only that replica, and not another node's.
     fn replaced_loss(&self, node: NodeId, is_new_node: bool) -> Option<usize> {
         let node = Some(self.node_name(node));
         let entries = &self.timeline.entries;

@@ -96,7 +96,7 @@ fn a_rollback_is_never_rolled_back() {
     assert!(cluster.programs() == ["one"; 3] && !cluster.rollout().needs_attention());
 }
 
-// Three attempts.
+// The rollout fails after three attempts.
 #[test]
 fn without_a_proven_revision_a_rollout_halts() {
     let mut cluster = Cluster::new(Level(2), 3, THREE, "crash");

@@ -1,4 +1,4 @@
-//! Tests of taking over an original and giving it back. The original runs on node 1.
+//! Tests of taking over an existing container (the *original*) and giving it back. The original runs on node 1.
 
 use super::*;
 use crate::workload::container::original::{AdoptionState, Original, OriginalContainer, OriginalOrder};
