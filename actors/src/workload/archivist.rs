@@ -1,5 +1,5 @@
 //! The actor that backs up and restores one workload's data on this host. It executes the effects of an [`Archivist`],
-//! and shares the copier with the custodian.
+//! and shares the copier with the custodian (the replication agent).
 //!
 //! The `backup` and `restore` modules implement its tasks (`Errand`).
 
@@ -42,7 +42,7 @@ struct TaskRunner {
     runner: JobRunner,
     /// The log entry that started the task.
     id: Version,
-    /// The view when the task started. The leader aborts the task if the roots change.
+    /// The workload's settings when the task started. The leader aborts the task if the data's volumes or paths change.
     view: ArchivistView,
     writers: Writers,
     archivist: Handle<Archivist>,
@@ -112,7 +112,8 @@ impl ArchivistHandler {
         let runner = self.runner.clone();
         let archivist = me.clone();
         me.spawn_on(&self.runner.workloads.node.io_runtime, async move {
-            // If the view is gone, so is the task. Wait for the archivist to learn that and cancel it.
+            // If the snapshot no longer has this workload, the task is obsolete. Wait for the archivist to learn that
+            // and cancel it.
             let Some(view) = runner.workloads.archivist_view(&runner.workload) else {
                 let _ = cancelled.await;
                 let _ = archivist.send(Event::ErrandEnded { state: None });
@@ -204,8 +205,8 @@ impl Workloads {
             let state = custody.state();
             let mut copies: Vec<KeptCopy> = state.kept.earlier.iter().map(to_kept_copy).collect();
             copies.extend(state.kept.newest.map(|copy| KeptCopy { kind: KeptKind::Newest, ..to_kept_copy(&copy) }));
-            // If the standby's files are missing, report only held copies. Earlier copies take most of their blocks
-            // from those files.
+            // If the standby's files are missing, report only the copies that are on hold. The other copies are
+            // unusable, because they take most of their blocks from those files.
             if state.missing_copy.is_some() {
                 copies.retain(|copy| copy.kind.is_held());
             }

@@ -37,8 +37,8 @@ const TIMER: u64 = 0;
 
 /// Derives the password of a workload's repository: the SHA-256 of `NAME:KEY`, in hexadecimal.
 ///
-/// Because the password is derived from the name, the key alone opens every backup, even one that is newer than the
-/// cluster's own backup. A host that knows one password cannot derive any other.
+/// Because the password is derived from the name, the key alone opens every backup, even if the workload is newer than
+/// the last backup of the cluster state. A host that knows one password cannot derive any other.
 #[must_use]
 pub fn workload_password(key: &SecretValue, workload: &Name) -> SecretValue {
     let mut password = String::with_capacity(64);
@@ -198,8 +198,8 @@ impl Workloads {
         Ok(self.arrange(snapshots, (state.level >= Level(5)).then(|| backups.lineage.clone())))
     }
 
-    /// Sorts the snapshots and marks foreign ones. Below format level 5, a cluster has no lineage and uses every
-    /// snapshot.
+    /// Sorts the snapshots, and flags those that another cluster wrote. Below format level 5, a cluster has no lineage
+    /// and treats every snapshot as its own.
     fn arrange(&self, snapshots: Vec<Snapshot>, lineage: Option<Lineage>) -> Vec<Snapshot> {
         match lineage {
             Some(lineage) => Writer { id: self.cluster_id(&lineage), lineage }.arrange(snapshots, self.node.wall()),
@@ -249,7 +249,8 @@ impl Workloads {
         let errands =
             report.archivists.iter().filter_map(|(name, report)| Some((name.clone(), report.errand.clone()?)));
         let mut errands = errands.collect_map();
-        // Below level 5 the log would reject a proposal with these fields, including its steps for other workloads.
+        // Clear these fields below format level 5. The log would otherwise reject the whole proposal, including its
+        // steps for other workloads.
         for errand in errands.values_mut() {
             if let ErrandState::BackedUp(Ok(made)) = &mut errand.state
                 && self.node.snapshot().is_none_or(|snapshot| snapshot.content.level < Level(5))

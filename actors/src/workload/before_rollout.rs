@@ -161,7 +161,8 @@ impl Workloads {
             }
             let mut outcome = run.outcome.get().cloned();
             outputs += usize::from(matches!(outcome, Some(CommandOutcome::Failed(_))));
-            // A report carries a limited number of failures. The others are reported once the log has recorded these.
+            // A report carries a limited number of failures. The rest are reported once the log has recorded the first
+            // ones.
             outcome.take_if(|outcome| outputs > OUTPUTS_MAX && *outcome != CommandOutcome::Succeeded);
             (workload.clone(), CommandReport { id: run.id, outcome })
         });
@@ -271,14 +272,16 @@ impl Workloads {
         })
     }
 
-    /// The services of a project may wait minutes for each other. The command's own timeout bounds this wait.
+    /// Waits for the replica that the command needs. The services of a project may wait minutes for each other, so only
+    /// the command's own timeout bounds the total wait.
     async fn await_replica(&self, workload: &Name, follows_lease: bool) -> Result<RunningReplica, String> {
         let mut seen = self.node.now();
         let mut failure = None;
         while self.node.now().duration_since(seen) < REPLICA_WAIT {
             let wanted =
                 self.placement(workload).map(|placement| placement.replica).or_else(|| self.item(workload)?.replica);
-            // When it runs alongside an earlier revision, the command may be the fix for a failed service.
+            // A failed service blocks the command only if the replica is waiting for this command. If the replica runs
+            // an earlier revision, the command may be the fix for that service.
             let first = wanted.filter(|wanted| wanted.awaits_command).map(|wanted| wanted.version);
             let replica = self.replicas.get(workload).filter(|replica| !replica.is_ending);
             if let Some(replica) = replica

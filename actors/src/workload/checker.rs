@@ -50,8 +50,8 @@ pub(super) struct CheckerHandler {
     container_checks: Arc<Semaphore>,
 }
 
-/// Converts a check result into an event. Failures do not count against a replica that the engine has not started,
-/// or while the node has no file descriptors for its checks.
+/// Converts a check result into an event. A failure does not count if the engine has not started the replica, or if the
+/// node is out of file descriptors.
 fn ended(node: &NodeContext, replica: &RunningReplica, result: Result<(), CheckFailure>) -> Event {
     let epoch = replica.epoch;
     let delay = replica.handle.containers().and_then(ContainerHandle::delay);
@@ -118,7 +118,8 @@ async fn inspect(node: &NodeContext, replica: &RunningReplica, timeout: Duration
     }
 }
 
-/// To confirm an update, this also runs the main service's own check, because the engine's result may be older.
+/// Checks the health that the engine reports. To confirm an update, this also runs the main service's own check,
+/// because the engine's result may predate the stop of the old containers.
 async fn query_engine(
     node: &NodeContext,
     replica: &RunningReplica,
@@ -204,8 +205,8 @@ impl CheckerHandler {
         });
     }
 
-    /// A check that fails while the replica is paused for a copy is repeated afterward. The second result always
-    /// counts, so that frequent copies cannot hide a hung replica.
+    /// Runs one health check. If it fails while the replica is paused for a copy, it is repeated afterward. The second
+    /// result always counts, so that frequent copies cannot hide a hung replica.
     fn check(&self, epoch: Epoch, probe: Probe, timeout: Duration, is_repeated: bool, me: &Me) {
         let Some(replica) = self.replica(epoch) else { return };
         let handler = self.clone();
@@ -307,7 +308,8 @@ impl CheckerHandler {
     fn reload(&self, epoch: Epoch, order: Version, me: &Me) {
         let Some(replica) = self.replica(epoch) else { return };
         let Self { workloads, workload, .. } = self.clone();
-        // A replica of an earlier revision may have no reload signal. Its successor starts after the order anyway.
+        // A replica of an earlier revision may have no reload signal. Skipping it is fine, because its successor starts
+        // after the reload order.
         let Some(signal) = replica.program.settings.reload_signal else { return };
         me.spawn(async move {
             if let Err(error) = replica.handle.reload(signal).await {

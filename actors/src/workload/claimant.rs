@@ -34,12 +34,12 @@ const RETRY_PAUSE: Duration = Duration::from_millis(20);
 /// batched. Every lease's interval is a multiple of it.
 const TICK: Duration = Terms::FAST.interval;
 
-/// The format level from which lease requests are aligned to the beat. Older relays delay all responses in a batch
+/// The format level from which lease requests are aligned to [`TICK`]. Older relays delay all responses in a batch
 /// while any one of them waits for the disk.
 const TICK_ALIGNMENT_MIN: Level = Level(4);
 
-/// Rounds the end of a wait down to the last beat, unless the wait is shorter than a beat. The result is never later,
-/// and an early poll or renewal is harmless.
+/// Rounds the end of a wait down to a multiple of [`TICK`], unless the wait is shorter than that. The wait never gets
+/// longer, and an early poll or renewal is harmless.
 fn align_to_tick(now: MonotonicTime, wait: Duration) -> MonotonicTime {
     let end = now.saturating_add(wait);
     if wait < TICK {
@@ -54,8 +54,8 @@ pub(super) struct ClaimantHandler {
     workload: Name,
     /// The deadline for retrying a request that fails, for example because there is no session.
     retries_until: MonotonicTime,
-    /// Whether the current effect is a poll or renewal aligned to the beat. A timer set right after it is for the next
-    /// beat.
+    /// Whether the current effect is a poll or renewal that is aligned to [`TICK`]. A timer that is set right after it
+    /// is aligned too.
     is_tick_aligned: bool,
 }
 
@@ -128,7 +128,7 @@ impl ClaimantHandler {
         let _ = me.try_spawn_in_trace(call);
     }
 
-    /// Tells all voters that no replica of this epoch is running or will ever run.
+    /// Tells all voters that the replica of this epoch is not running and will never run again.
     fn announce_end(&self, epoch: Epoch, me: &Me) {
         let ended = Ended { node: self.workloads.node.me, epoch };
         for voter in self.voters(me) {

@@ -1,10 +1,21 @@
-//! The driver for container replicas. It uses the engine to create and start containers, but trusts only the fence to
-//! confirm that they have stopped. All of its I/O goes through those two ports, so it also runs in the simulation.
+//! The driver for container replicas. It uses the engine (Docker or Podman) to create and start containers, but trusts
+//! only the fence port to confirm that they have stopped. All of its I/O goes through those two ports, so it also runs
+//! in the simulation.
+//!
+//! Each replica has a *keeper*, a watchdog process that stops the replica by its deadline. The driver registers each
+//! running container with the keeper, which the code calls *holding* the container. Every container that the driver
+//! creates mounts the replica's *gate* directory. The keeper *closes the gate* by removing that directory, after which
+//! those containers cannot start.
+//!
+//! An *original* is a container or Compose project that was already running when Postroad adopted it, and a *clone* is
+//! a container that Postroad creates to replace it. An original does not mount the gate directory. To keep it from
+//! starting again, the driver *seals* it by putting an empty, frozen cgroup in place of its cgroup.
 //!
 //! - `replica`: the node's handle to one replica
 //! - `replica_state`: the phases of a replica
 //! - `host`: state shared by a host's replicas, and cleanup of their leftovers
-//! - `life`: the task that runs a replica. Its stages are `subject`, `room`, `launch` or `project_loop`, and `ending`.
+//! - `life`: the task that runs a replica. Its stages are `subject` (choose what the keeper supervises), `room` (wait
+//!   for ports and data to be released), `launch` or `project_loop` (run the containers), and `ending`.
 //! - `observer`: inspects containers and records their output
 //! - `project_loop`: keeps the services of a project running
 //! - `services`: the decision logic of that loop
@@ -14,7 +25,7 @@
 //! - `project_overlaps`: the loop's network handling for services with containers of two versions
 //! - `foreign`: stops and blocks containers that someone else created for a workload
 //! - `one_off`: a container that runs a single command
-//! - `original`: manages an adopted container or project outside of its time as a replica
+//! - `original`: manages an adopted container or project while it is not running as a replica
 
 mod ending;
 mod foreign;

@@ -61,14 +61,14 @@ impl CustodianHandler {
         host: &Arc<dyn DataHost>,
         custody: &Arc<Custody>,
     ) -> (Custodian, Self) {
-        // The gate stays closed until the new custodian has read the record.
+        // Reset the state, which blocks starts until the new custodian has read this host's data record.
         custody.state().standing = Standing::default();
         let runner = JobRunner::new(workloads, workload, host, custody);
         let handler = Self { runner, keep_running: None, allow_rest: None };
         (Custodian::new(workloads.node.me), handler)
     }
 
-    /// Starts the task that passes each view to the custodian, once that view is on the node's disk.
+    /// Starts the task that passes each new [`DataView`] to the custodian, once its snapshot is on the node's disk.
     fn watch_views(&self, me: &Handle<Custodian>) {
         let node = Arc::clone(&self.runner.workloads.node);
         let workload = self.runner.workload.clone();
@@ -126,7 +126,8 @@ impl CustodianHandler {
         }
     }
 
-    /// Returns the waiting stream, along with the error to send to the owner.
+    /// Rejects the copy that the owner is offering. The waiting stream is handed back with the error to send to the
+    /// owner.
     fn refuse_offer(&self, DataTrouble { kind, reason, .. }: DataTrouble) {
         let mut state = self.runner.custody.state();
         let Some(Arrival { stream, back }) = state.arrival.take() else { return };
@@ -135,7 +136,7 @@ impl CustodianHandler {
 
         let error = match kind {
             TroubleKind::Superseded => Error::Superseded(recorded_term),
-            // The owner would read `Lost` as the loss of its own data.
+            // Send `Lost` as `Occupied`, because the owner would take `Lost` to mean that its own data is lost.
             TroubleKind::Lost | TroubleKind::Occupied => Error::Occupied(reason),
             TroubleKind::Unsound => Error::Unsound(reason),
             TroubleKind::NoRoom => Error::NoRoom(reason),
@@ -166,8 +167,8 @@ impl EffectHandler<Custodian> for CustodianHandler {
         me.spawn(start_check::repeat(self.runner.clone()));
         me.spawn(space_check::repeat_for_promotion(self.runner.clone()));
         me.spawn(space_check::repeat_for_restore(self.runner.clone()));
-        // This event makes the custodian read its record, even if no view comes because the node cannot store its
-        // snapshot.
+        // This event makes the custodian read its record. It cannot rely on receiving a view, because none arrives
+        // while the node is unable to store its snapshot.
         Some(Event::Timer)
     }
 }
@@ -258,7 +259,7 @@ impl Workloads {
         None
     }
 
-    /// A job holds the site's lock for as long as it runs.
+    /// Whether a job is running on the workload's data. A job holds the `site` lock for as long as it runs.
     fn has_running_data_job(&self, workload: &Name) -> bool {
         self.replicas.custody(workload).is_some_and(|custody| custody.site.try_lock().is_err())
     }

@@ -36,7 +36,7 @@ const SECRET_LINE_BYTES_MIN: usize = 4;
 #[derive(Default)]
 pub(super) struct Failures(Mutex<BTreeMap<Name, FailureHistory>>);
 
-/// A worker passes this to the next worker, which may run another release.
+/// The failure history of one workload. A worker passes it to the next worker, which may run another release.
 #[derive(Clone, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub(super) struct FailureHistory {
@@ -48,7 +48,7 @@ pub(super) struct FailureHistory {
     output_from: Option<u64>,
 }
 
-/// The next worker also gets the output, which JSON otherwise omits.
+/// Serializes a failure for the next worker, including the output that its regular JSON form omits.
 #[allow(clippy::ref_option, reason = "serde passes a reference to the field")]
 fn with_output<S: Serializer>(latest: &Option<ReplicaFailure>, serializer: S) -> Result<S::Ok, S::Error> {
     let to_json = |failure: &ReplicaFailure| {
@@ -96,7 +96,8 @@ impl Failures {
         lock(&self.0).entry(workload.clone()).or_default().output_from = from;
     }
 
-    /// Records a failure once its output has been read, because the first report of it decides a rollout.
+    /// Records a failure. Its output is read first, because the leader decides on a rollout at the first report of the
+    /// failure, and that report must include the output.
     pub(super) async fn note(
         &self,
         node: &NodeContext,
@@ -111,7 +112,7 @@ impl Failures {
         let output = self.read_output(node, replicas, workload, replica).await;
         let mut all = lock(&self.0);
         let known = all.entry(workload.clone()).or_default();
-        // A deployment's old slot may fail after its successor has.
+        // Keep the newer version's failure if a deployment's previous replica fails after its successor.
         if known.latest.as_ref().is_some_and(|latest| latest.version > version) {
             return;
         }
@@ -133,7 +134,8 @@ impl Failures {
         let from = lock(&self.0).get(workload).and_then(|known| known.output_from);
         let mut part = replicas.output_soon(workload, None).await.unwrap_or_default();
         if from.is_some() {
-            // If this part ends earlier, the replica has written so much that the newest part is all its own.
+            // Read from where this replica's output starts. If that chunk ends before the newest chunk, the replica has
+            // written so much that the newest chunk contains only its lines.
             let own = replicas.output_soon(workload, from).await;
             part = own.filter(|own| own.position >= part.position).unwrap_or(part);
         }

@@ -27,8 +27,8 @@ const KIND: &str = "replicas";
 /// The polling interval while a reload waits.
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
-/// How long the voters have to grant extended leases. A holder that cannot reach a quorum for much longer loses its
-/// replica with or without a reload.
+/// How long the voters have to grant extended leases. Waiting longer would not help, because a holder that cannot reach
+/// a quorum for much longer loses its replica even without a reload.
 const PROMISES_WAIT: Duration = Duration::from_secs(2);
 
 /// How long a CLI command has to fetch the result of its job. It polls ten times per second.
@@ -156,7 +156,7 @@ impl Workloads {
                     self.replicas.inherit(&workload, notes);
                     self.failures.inherit(&workload, failures);
                 }
-                // The error's own text could quote a variable.
+                // Log only the column, because the error's text could quote an environment variable.
                 Err(error) => {
                     tracing::warn!(column = error.column(), "cannot read a replica's state from the previous worker");
                 }

@@ -1,8 +1,9 @@
-//! Brings a running strict replica that has no lease under a lease.
+//! Puts a strict replica under a lease while it keeps running, if it was started without one.
 //!
-//! The keepers of the replica and its one-offs have distant deadlines. The node stops extending them, and asks the
-//! keepers to shorten them. It confirms the lease once the voters' promises extend beyond every deadline that a keeper
-//! may still have. An unresponsive keeper therefore only delays the confirmation.
+//! Without a lease, the keepers of the replica and its one-offs have deadlines far in the future. The node stops
+//! extending those deadlines, and asks the keepers to shorten them. It confirms the lease once the voters' promises
+//! extend beyond every deadline that a keeper may still have. An unresponsive keeper therefore only delays the
+//! confirmation.
 
 use std::collections::BTreeMap;
 
@@ -29,8 +30,8 @@ impl Workloads {
         if !may_run || addresses::claimant(&self.node.registry, workload).is_none() {
             return false;
         }
-        // With a longer grace period, the keeper would start stopping the replica before any promise extends past this
-        // deadline.
+        // Use the lease's short grace period. With a longer one, the keeper would start stopping the replica before the
+        // voters' promises extend past this deadline.
         let Terms { grace, kill, .. } = Terms::FAST;
         let last = Deadline { grace, kill, ..placement::deadline(self.node.now()) };
         self.replicas.order(workload, Order::Extend(last));
@@ -40,8 +41,8 @@ impl Workloads {
     /// Shortens the distant deadlines of a workload. This runs after each lease renewal, so no deadline is shortened
     /// before a quorum supports the replica.
     pub(super) fn shorten_deadlines(&self, workload: &Name) {
-        // The time is read before the snapshot. If a later snapshot ends the lease, the deadlines that follow from it
-        // are later than those that are revoked here.
+        // Read the time before the snapshot. If a later snapshot ends the lease, the new deadlines are then based on a
+        // later time, and this request does not revoke them.
         let now = self.node.now();
         let Some(accepted) = self.node.snapshot() else { return };
         let view = &accepted.content.workloads;
@@ -52,8 +53,8 @@ impl Workloads {
         }
     }
 
-    /// The revision of each lease that this node confirms. The leader may be waiting for that. A lease is confirmed
-    /// once no replica or one-off here can outlast it, even after a restart of the node.
+    /// The revision of each lease that this node confirms, which the leader may be waiting for. A lease is confirmed
+    /// once every local replica and one-off is certain to stop before it expires, even if the node restarts.
     pub(super) fn confirmed_leases(&self) -> BTreeMap<Name, u64> {
         let Some(accepted) = self.node.snapshot() else { return BTreeMap::new() };
         let registry = &self.node.registry;

@@ -122,8 +122,8 @@ impl Workloads {
             let present =
                 self.replicas.get(workload).filter(|replica| replica.epoch == watched.epoch && !replica.is_ending);
             let Some(replica) = present else { continue };
-            // Health checks start over only if the replica was serving. Any other replica keeps its start period, so
-            // that the period runs out for a service that keeps exiting.
+            // Restart the health checks only if the replica was serving. Otherwise a service that keeps exiting would
+            // reset its start period each time, and would never time out.
             if news.has_main_ended && replica.serves {
                 self.replicas.restart_checks(workload, replica.epoch);
             } else if news.has_switched && replica.serves {
@@ -164,8 +164,8 @@ impl Workloads {
         }
         let was_steady = self.node.wall().since(replica.since) >= STEADY_AFTER;
         let in_a_row = self.failures.count_in_a_row(workload, was_steady);
-        // By default, a strict replica restarts immediately, because nothing serves in the meantime, and its node
-        // yields to another if it fails often.
+        // By default, a strict replica restarts immediately. Nothing else serves in the meantime, and if it keeps
+        // failing, its node yields the lease to another node.
         let backoff = wanted.map(|wanted| wanted.restart).filter(|restart| *restart != RestartBackoff::default());
         let wait = backoff.map_or(Duration::ZERO, |backoff| backoff.wait(in_a_row));
         Ending::Failed { wait, moves: replica.remedy == Some(Remedy::Move) }

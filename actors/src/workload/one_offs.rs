@@ -111,7 +111,7 @@ impl Workloads {
         Ok((started, enclosure))
     }
 
-    /// Extends the deadline of a one-off that is bound to no replica periodically, until the one-off has ended.
+    /// Periodically extends the deadline of a one-off that is not bound to a replica, until the one-off has ended.
     fn prolong(&self, keeper: Arc<dyn ReplicaHandle>) {
         let Some(actor) = addresses::node(&self.node.registry) else { return };
         let node = Arc::clone(&self.node);

@@ -126,7 +126,7 @@ impl EffectHandler<Placement> for PlacementHandler {
     fn decision_trace(&self, effects: &[Effect]) -> Option<TraceId> {
         let epoch = effects.iter().find_map(|effect| match effect {
             Effect::Start { epoch, .. } => Some(*epoch),
-            // A turn that carries out the leader's or an operator's decision stays in the trace of that decision.
+            // If this event executes a decision of the leader or an operator, it stays in that decision's trace.
             Effect::Write { epoch, .. } if !context::trace_id().is_some_and(TraceId::is_sampled) => Some(*epoch),
             _ => None,
         })?;
@@ -145,7 +145,7 @@ impl EffectHandler<Placement> for PlacementHandler {
             }
             workloads.watch_replica(workload, former, me, |epoch, _| Event::Gone { epoch });
         }
-        // A stopping replica is not checked, so no checker would report that it accepts no connections.
+        // A stopping replica has no health checks, so report here that it does not accept connections.
         if let Some(ending) = workloads.replicas.get(workload).filter(|replica| replica.is_ending) {
             let _ = me.send(Event::Checked { epoch: ending.epoch, accepts: false });
         }

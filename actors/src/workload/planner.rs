@@ -23,10 +23,10 @@ use crate::{
     ports::sleep,
 };
 
-/// How long a proposal waits for the output of failed replicas. This delays the rollback for their clients.
+/// How long a proposal waits for the output of failed replicas. Clients wait this much longer for the rollback.
 const OUTPUT_WAIT: Duration = Duration::from_secs(1);
 
-/// The format level from which the log can store output with a stall.
+/// The format level from which the log can store a replica's output for a stalled rollout.
 const STALLS_HAVE_OUTPUT: Level = Level(4);
 
 /// Executes the planner's effects.
@@ -46,8 +46,8 @@ impl PlannerHandler {
         agreement::propose(&self.node, &self.consensus, me, WorkloadAction::Plan { steps }, Event::ProposalDone);
     }
 
-    /// The node to ask for output, if a step fails a replica without any. A node reports output only with failures that
-    /// it detects itself, whereas the leader detects bad responses and stalls.
+    /// The node to ask for output, if the step marks a replica as failed but has no output for it. A node reports
+    /// output only with failures that it detects itself, whereas the leader detects bad responses and stalls.
     fn node_to_ask(&self, workload: &Name, step: &Step) -> Option<NodeId> {
         match &step.change {
             Change::Rollout(RolloutStep::ReplicaFailed { node, failure }) if failure.output.is_empty() => Some(*node),

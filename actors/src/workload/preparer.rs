@@ -50,7 +50,8 @@ impl PreparerHandler {
     async fn run(&self, job: &Job, may_pull: bool) -> Result<Outcome, EngineError> {
         let accepted = self.workloads.node.snapshot().ok_or_else(outdated)?;
         let view = &accepted.content.workloads;
-        // Giving an original back needs a pass, because the original starts, either now or later with its engine.
+        // Handing adopted containers back to the user needs a pass from the data gate, because they then start and may
+        // write the data, either immediately or when the engine next starts.
         let is_given_back = |workload| {
             view.originals
                 .get(workload)
@@ -80,9 +81,10 @@ impl PreparerHandler {
             }
             Job::CleanUp => {
                 let images = view.preparations.values().flat_map(|known| known.images.iter().cloned()).collect_set();
-                // The original of a removed workload is released only after it has stopped.
+                // The adopted containers of a removed workload are released only after its replica has stopped.
                 let originals = view.originals.keys().cloned().chain(self.workloads.replicas.running()).collect_set();
-                // A stopped workload keeps its placement, and a spare has one without running anything.
+                // Keep the persistent containers of workloads that are placed here, which includes stopped workloads.
+                // Spares are excluded, because they have a placement but run nothing.
                 let placed = view.placements.iter().filter(|(_, placement)| placement.spare.is_none());
                 let removing = self.driver.remove_lasting(placed.map(|(name, _)| name.clone()).collect_set());
                 let cleaning = self.driver.clean_up(images, originals);

@@ -118,7 +118,8 @@ fn failed_rollout(workload: &WorkloadStatus) -> Option<(Kind, String, String)> {
     Some((immediate(Severity::Degraded, "WORKLOAD_ROLLOUT_FAILED").since(began), message, hint))
 }
 
-/// The replicas that a halted restart did not reach are running a program that may no longer be able to start.
+/// Reports a rolling restart that was halted. The replicas that it did not reach are still running, but may fail at
+/// their next start.
 fn halted_restart(workload: &WorkloadStatus) -> Option<(Kind, String, String)> {
     let name = &workload.name;
     let error = workload.restart_error.as_ref()?;
@@ -130,7 +131,7 @@ fn halted_restart(workload: &WorkloadStatus) -> Option<(Kind, String, String)> {
     Some((immediate(Severity::Degraded, "WORKLOAD_ROLLOUT_FAILED").since(error.at), message, hint))
 }
 
-/// Reports an original that someone restarted, or that its node cannot take over or give back.
+/// Reports adopted containers that someone restarted, or that their node cannot take over or hand back.
 fn original(workload: &WorkloadStatus) -> Option<(Kind, String, String)> {
     let name = &workload.name;
     let original = workload.original.as_ref()?;
@@ -141,7 +142,7 @@ fn original(workload: &WorkloadStatus) -> Option<(Kind, String, String)> {
     Some((persistent(Severity::AtRisk, "WORKLOAD_ORIGINAL"), message, hint))
 }
 
-/// Reports unhealthy services. Each service of a project has its own health, so the replica may still serve without it.
+/// Reports unhealthy services. Each service of a project has its own health, so the replica may still be serving.
 fn services(workload: &WorkloadStatus) -> Option<(Kind, String, String)> {
     let serving = workload.replicas.iter().filter(|replica| replica.obstacle.is_none());
     let all = serving.flat_map(|replica| replica.services.iter().map(move |service| (&replica.node, service)));
@@ -163,8 +164,8 @@ fn engine_problem<'a>(workload: &WorkloadStatus, host: &'a CandidateStatus) -> O
     }
 }
 
-/// Reports a failing engine under a running replica. This is more than a risk, because it already blocks updates and
-/// commands.
+/// Reports a failing engine on a host that runs a replica. The severity is degraded rather than at risk, because
+/// updates and commands are already blocked.
 fn engine(workload: &WorkloadStatus) -> Option<(Kind, String, String)> {
     let line = |host: &CandidateStatus| Some(format!("{}: {}", host.node, engine_problem(workload, host)?));
     let name = &workload.name;
@@ -315,7 +316,7 @@ fn inspect_hint(workload: &WorkloadStatus) -> String {
     format!("See why each of its nodes is not running it: postroad workload show {}", workload.name)
 }
 
-/// Reports that, according to its verdict, losing some host would stop the workload because no other node could run it.
+/// Reports a workload that would stop if one of its hosts failed, because it has no other node to run on.
 fn no_successor(workload: &WorkloadStatus) -> Option<(Kind, String, String)> {
     // If only one host runs workloads at all, there is nothing for an operator to fix.
     if !workload.needs_lease() && workload.candidates.len() <= 1 {
@@ -336,7 +337,7 @@ fn no_successor(workload: &WorkloadStatus) -> Option<(Kind, String, String)> {
     Some((persistent(Severity::AtRisk, "WORKLOAD_NO_SPARE"), message, hint))
 }
 
-/// Reports that, according to its verdict, losing some host would cost the workload its lease.
+/// Reports a workload that would lose its lease quorum if one host failed.
 fn few_voters(workload: &WorkloadStatus) -> Option<(Kind, String, String)> {
     let mut places = Vec::new();
     let mut stops = false;

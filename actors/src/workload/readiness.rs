@@ -97,7 +97,7 @@ pub(super) async fn find_unserved(
 ) -> Option<String> {
     for (service, port) in backends {
         let mut tcp = None;
-        // The outgoing container of a service would still accept the connection.
+        // Skip a service that is not ready, because its old container would accept the connection instead.
         if replica.program.is_main_service(&service) || replica.takes_requests(&service) {
             tcp = tokio::select! {
                 biased;

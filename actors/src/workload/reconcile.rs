@@ -83,7 +83,7 @@ impl Workloads {
             if !view.placements.contains_key(&workload) {
                 if self.pass_to_lease(view, &workload) {
                     self.remove(PLACEMENTS, &workload);
-                    // A lease covers one replica, and a deployment's old slot may still be draining.
+                    // A lease covers only one replica, so stop a deployment's previous replica if it is still draining.
                     self.abandon(&workload, self.replicas.former(&workload).into_iter().collect());
                 } else {
                     self.vacate(&workload);
@@ -133,7 +133,7 @@ impl Workloads {
         !self.has_skipped.swap(false, Ordering::Relaxed)
     }
 
-    /// Stops replicas that no actor here is responsible for, and records their end in place of that actor.
+    /// Stops replicas that do not have a responsible actor here, and records their end as that actor would.
     fn abandon(self: &Arc<Self>, workload: &Name, replicas: Vec<RunningReplica>) {
         for replica in replicas.into_iter().filter(|replica| !replica.is_abandoned) {
             self.replicas.update(workload, replica.epoch, |replica| replica.is_abandoned = true);
@@ -155,7 +155,8 @@ impl Workloads {
     }
 
     fn follow_leases(self: &Arc<Self>, view: &WorkloadView) {
-        // A host that was re-enrolled with an empty disk has forgotten its promises.
+        // Wait if this host was re-enrolled with an empty disk, because it has forgotten the promises that it made as a
+        // voter.
         if !view.workloads.is_empty() && are_leases_paused(&self.node.store, self.node.wall()) {
             return self.has_skipped.store(true, Ordering::Relaxed);
         }
@@ -195,7 +196,8 @@ impl Workloads {
         }
     }
 
-    /// Starts a custodian and an archivist for the data that needs them. They track the snapshots themselves.
+    /// Starts a custodian (replication) and an archivist (backups) for the data that needs them. They track the
+    /// snapshots themselves.
     fn follow_data(self: &Arc<Self>, view: &WorkloadView) {
         let Some(host) = self.replicas.data() else { return };
         let registry = &self.node.registry;

@@ -1,9 +1,9 @@
 //! Tracks the replicas that run on this node, and the history of those that have stopped.
 //!
 //! - `start`: the steps by which a replica gets permission to start
-//! - `asked`: the epoch that is stored before a start
-//! - `gate`: decides whether anything may start on a workload's data
-//! - `custody`: the state that the gate shares with the custodian
+//! - `asked`: persists a replica's epoch before it starts
+//! - `gate`: decides whether anything that may write a workload's data is allowed to start
+//! - `custody`: the state that the gate shares with the custodian (the host's replication agent)
 //! - `arrivals`: incoming copies of data
 //! - `running`: one running replica
 //! - `slots`: the table of running replicas
@@ -95,14 +95,14 @@ pub(super) struct Replicas {
     /// `None` if this host has never run workloads.
     runner: Option<Arc<dyn ReplicaRunner>>,
     pub(super) peers: Peers,
-    /// The data of workloads on this host.
+    /// The state of each workload's data on this host.
     custodies: Mutex<BTreeMap<Name, Arc<Custody>>>,
-    /// The preparer's latest results.
+    /// The latest results of the preparer, which fetches images and validates programs ahead of a start.
     findings: Mutex<Arc<Findings>>,
     running: Mutex<Slots>,
     /// Lock order: take this lock before `running`.
     one_offs: Mutex<OneOffs>,
-    /// Held while an actor is notified about a replica or the findings.
+    /// Held while an actor is notified about a replica or the preparer's results, to keep the notifications in order.
     informing: Mutex<()>,
     /// Whether the node is stopping. Its replicas keep running, but none is started or gets new connections.
     is_stopping: AtomicBool,
@@ -213,7 +213,8 @@ impl Replicas {
     }
 
     pub(super) fn output(&self, workload: &Name, after: Option<u64>) -> OutputFuture {
-        // A process of the same name may have left output behind.
+        // Choose the source by the workload's current kind, because an earlier process workload with the same name may
+        // have left output behind.
         let snapshot = self.node.snapshot();
         let has_containers = snapshot.is_some_and(|known| known.content.workloads.preparations.contains_key(workload));
         match (self.driver().filter(|_| has_containers), &self.runner) {
@@ -243,7 +244,7 @@ impl Replicas {
         lock(&self.running).present.get(workload).cloned()
     }
 
-    /// The replica in a deployment's other slot.
+    /// The previous replica, while a deployment runs two replicas during an update.
     pub(super) fn former(&self, workload: &Name) -> Option<RunningReplica> {
         lock(&self.running).former.get(workload).cloned()
     }
@@ -256,7 +257,7 @@ impl Replicas {
         lock(&self.running).shown(workload).cloned()
     }
 
-    /// Moves the current replica to the other slot to make way for a successor. Its health checks end.
+    /// Moves the current replica to the `former` slot to make way for a successor. Its health checks end.
     pub(super) fn set_aside(&self, workload: &Name, epoch: Epoch) {
         lock(&self.running).set_aside(workload, epoch);
         self.notify_checker(workload);
@@ -271,7 +272,8 @@ impl Replicas {
         lock(&self.running).both(workload).next().is_some()
     }
 
-    /// A stop applies to the current replica. Any other order applies to both slots.
+    /// Sends an order to the workload's keepers. `Stop` and `Kill` go only to the current replica. Any other order also
+    /// goes to the previous replica.
     pub(super) fn order(&self, workload: &Name, order: Order) {
         if let Order::Extend(deadline) = order {
             for replica in lock(&self.running).both_mut(workload) {
@@ -307,7 +309,8 @@ impl Replicas {
         let is_redirected = replica.is_redirected;
         let checked = match replica.health.clone() {
             Some(checked) => checked,
-            // Its checks are restarting or have ended, and its old containers serve in the meantime.
+            // There is no check result, because the checks are restarting or have ended. Its old containers are serving
+            // in the meantime, so it still needs a report.
             None if replica.is_serving_during_update() => {
                 ReplicaHealth { version: replica.version, ..ReplicaHealth::default() }
             }
@@ -340,7 +343,8 @@ impl Replicas {
     pub(super) fn watched(&self, workload: &Name) -> Option<Box<Watched>> {
         let accepted = self.node.snapshot()?;
         let findings = self.findings();
-        // While the gate is closed no successor could start, so the checker must not stop this replica for one.
+        // A successor cannot start while the data gate is closed. Hide the preparer's results in that case, so that the
+        // checker does not stop this replica to make way for a successor.
         let findings = if self.is_barred(workload) { None } else { Some(&*findings) };
         let mut running = lock(&self.running);
         let replica = running.present.get_mut(workload).filter(|replica| !replica.is_ending)?;
@@ -392,13 +396,13 @@ impl Replicas {
 
     /// Records the end of a replica.
     pub(super) fn note_end(&self, workload: &Name, epoch: Epoch, end: ReplicaEnd) {
-        // This comes first, so that no report shows the replica as gone without its kill.
+        // Record the kill first, so that a report never shows the replica as gone without also showing the kill.
         self.note_kill(workload, epoch, end.kill);
         let was_former = self.former(workload).is_some_and(|former| former.epoch == epoch);
         let ended = lock(&self.running).remove(workload, epoch);
         let why = end.failure.as_deref().unwrap_or("stop requested");
         tracing::info!(%workload, epoch = epoch.0, why, "replica stopped");
-        // A failure in the former slot is not recorded, because it would hide a failure of the newer version.
+        // A failure of the previous replica is not recorded, because it would hide a failure of the newer version.
         if let Some(failure) = end.failure
             && !was_former
         {

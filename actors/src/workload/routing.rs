@@ -102,7 +102,7 @@ pub struct Routing {
     pub(super) answers: Arc<ResponseCounts>,
     /// The HTTP requests that this process proxies to workloads.
     pub requests: HttpRequests,
-    /// The host's ingress sets it when it starts.
+    /// Set by the host's ingress when it starts.
     #[doc(hidden)]
     pub ingress_setup: OnceLock<IngressSetup>,
     #[doc(hidden)]
@@ -173,10 +173,11 @@ impl Routing {
         own.has_port || self.node.snapshot().is_some_and(|known| known.content.workloads.routes.contains_key(&own.name))
     }
 
-    /// The local replica that may currently get a connection or request for a backend. A host that was suspended for
-    /// too long detects that here, before an outdated replica gets traffic (AV-52).
+    /// The local replica that may currently get a connection or request for a backend. This also detects a lease that
+    /// expired while the host was suspended, before the outdated replica gets traffic (AV-52).
     fn serving(&self, name: &Name, backend: BackendId) -> Option<Serving> {
-        // Published states lag behind, and an unhealthy replica must stop getting traffic immediately.
+        // Ask the replica table first, because the actors' published states lag behind, and an unhealthy replica must
+        // stop getting traffic immediately.
         let serving = self.local.serving(name, backend)?;
         self.is_placed(name).then_some(serving)
     }
@@ -185,7 +186,8 @@ impl Routing {
         let registry = &self.node.registry;
         let placement = addresses::placement(registry, name).and_then(|placement| placement.published());
         let claimant = || addresses::claimant(registry, name).and_then(|claimant| claimant.published());
-        // The replica itself knows whether it serves. A project can serve before any check of its version has passed.
+        // A running placement is enough, because the replica table decides whether the replica serves. A project can
+        // serve from its old containers before any check of its new version has passed.
         placement.is_some_and(|(placement, _)| placement.serves() || matches!(placement.phase, Phase::Running(_)))
             || claimant().is_some_and(|(claimant, _)| claimant.may_serve(self.node.now()))
     }
@@ -220,7 +222,8 @@ impl LinkRouter for Routing {
         address: &str,
         backend: BackendId,
     ) -> Option<Pending<TcpStream>> {
-        // If the other slot takes over between these two calls, the connection's second request is rejected.
+        // If a deployment switches to its other replica between these two calls, the connection's second request is
+        // rejected.
         let serving = self.serving(name, backend)?;
         let connecting = self.connect_to_local(name, address, backend)?;
         let routing = Arc::downgrade(&self);

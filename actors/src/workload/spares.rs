@@ -36,7 +36,7 @@ pub(super) fn has_leader(node: &NodeContext) -> bool {
     !heard_for(node).is_zero()
 }
 
-/// Waits until a spare's next round is due. No round is due while the node is in contact with a leader.
+/// Waits until a spare should next poll the voters. Spares do not poll while the node is in contact with a leader.
 pub(super) async fn next_round(node: &NodeContext) {
     sleep(&*node.clock, SPARE_ROUND).await;
     while has_leader(node) {
@@ -106,7 +106,8 @@ pub(super) fn forget(node: &NodeContext, workload: &Name) {
     // The votes are kept if this release cannot read the snapshot's workloads, because the relay may still be a voter.
     if !node.current_signed_snapshot().is_some_and(|held| held.lacks::<WorkloadView>()) {
         let write = KeyWrite { table: Table::Promise, key: key(workload), value: None };
-        // If the votes stay on disk, a later proof merely has to wait for the spare's own confirmation.
+        // A failed deletion is harmless. With stale votes, proving that a spare is not running merely requires the
+        // spare's own confirmation.
         let _ = node.store.write_then(vec![write], Box::new(|_| {}));
     }
 }
@@ -131,7 +132,8 @@ impl SpareVoterHandler {
         let view = newest.unwrap_or_else(|| first.clone());
         let votes = match node.store.get(Table::Promise, &key(workload)).map_err(|error| error.to_string())? {
             Some(bytes) => codec::decode(&bytes).map_err(|error| error.to_string())?,
-            // A host that was re-enrolled with an empty disk may have voted for any of them.
+            // A host that was re-enrolled with an empty disk has lost its votes, so assume that it voted for every
+            // spare.
             None if are_leases_paused(&node.store, node.wall()) => {
                 SpareVotes { revision: 0, voted: view.nodes.iter().chain(&view.leaving).copied().collect_set() }
             }

@@ -1,4 +1,5 @@
-//! The workloads as people see them: where each replica runs, who votes on that, and why one does not run.
+//! Builds the user-facing status of workloads: where each replica runs, which relays vote on its lease, and why a
+//! replica is not running.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -42,15 +43,16 @@ mod restores;
 mod survival;
 mod unreached;
 
-/// Why a removed node can take nothing over.
+/// The reason shown for a removed node, which cannot take over a workload.
 const REMOVED: &str =
     "it was removed; any replica there stops within 11 min if its host is off or learns of the removal";
 
-/// Why a node with a full or broken disk is neither a spare nor a voter. It may still renew a vote from before, but its
-/// report does not tell that from one that waits for the disk, and the next change of the lease ends it.
+/// The reason why a node with a full or broken disk counts as neither a spare nor a voter. It may still renew an
+/// earlier vote. However, its report does not distinguish that from a vote that is waiting for the disk, and the
+/// renewals stop at the next change of the lease.
 const UNWRITABLE: &str = "it cannot write to its disk";
 
-/// The workloads that the cluster has agreed on; on control nodes.
+/// The status of each workload in the replicated state. Empty unless this is a control node.
 pub(super) fn workloads(input: &StatusInput<'_>) -> Vec<WorkloadStatus> {
     let Some(state) = &input.agreed else { return Vec::new() };
     let reports = input.reports.iter().map(|(node, report)| (*node, report.workloads.clone()));
@@ -65,15 +67,15 @@ pub(super) fn workloads(input: &StatusInput<'_>) -> Vec<WorkloadStatus> {
     statuses
 }
 
-/// The workloads of a cluster's backup, for which no node has reported.
+/// The status of each workload in a cluster backup, built without any node reports.
 #[doc(hidden)]
 #[must_use]
 pub fn workloads_in_backup(state: Arc<ClusterState>, now: WallTime) -> Vec<WorkloadStatus> {
     workloads(&StatusInput::without_reports(state, now, &ProblemAges::default()))
 }
 
-/// What a workload cannot do until its new lease is confirmed. Only the replica's node knows when that will be, so the
-/// sentence gives the usual wait and the longest.
+/// Describes what a workload cannot do until its new lease is confirmed. Only the replica's node knows when that will
+/// be, so the message gives both the usual and the maximum wait.
 fn describe_unconfirmed_lease(status: &WorkloadStatus) -> String {
     let limitation = match &status.data {
         Some(data) => format!("{} cannot be promoted", data.standby.as_deref().unwrap_or("a standby")),
@@ -87,14 +89,14 @@ fn describe_unconfirmed_lease(status: &WorkloadStatus) -> String {
     )
 }
 
-/// What the nodes report, and what the leader would make of it.
+/// The nodes' reports, and a planner that evaluates them as the leader would.
 struct View<'a> {
     input: &'a StatusInput<'a>,
     planner: Planner,
 }
 
 impl View<'_> {
-    /// All but the verdict, and the fields that follow from it.
+    /// Builds a workload's status, except for the survival verdict and the fields that are derived from it.
     fn workload(&self, name: &Name, record: &WorkloadRecord) -> WorkloadStatus {
         let history = record.history();
         let only_node = self.planner.only_node(record);
@@ -201,18 +203,18 @@ impl View<'_> {
         if nodes.is_empty() { nodes } else { format!("; it was last seen running on {nodes}") }
     }
 
-    /// Says which nodes could not take over yet, and which one would.
+    /// Marks the nodes that are not ready to take over yet, and sets the node that would take over next.
     fn find_spares(&self, record: &WorkloadRecord, status: &mut WorkloadStatus) {
         if let Some(data) = &status.data {
-            // Every free node but the owner is marked as pending, because commands of earlier releases would show it as
-            // a spare.
+            // Mark every available node except the owner as pending, because the CLI of an earlier release would
+            // otherwise show it as a spare.
             for candidate in &mut status.candidates {
                 candidate.is_pending = candidate.obstacle.is_none() && candidate.node != data.owner;
             }
             status.next = status.automatic_successor().map(str::to_owned);
             return;
         }
-        // While nothing runs, there is nothing to take over.
+        // Skip this if no replica is running or being adopted, because there is nothing to take over.
         if !status.replicas.is_empty() || record.adoption_under_way().is_some() {
             for (candidate, node) in status.candidates.iter_mut().zip(self.candidates(record)) {
                 let is_free = candidate.obstacle.is_none()
@@ -221,7 +223,7 @@ impl View<'_> {
             }
         }
         if record.has_lease() || record.adoption_under_way().is_some() {
-            // Candidates ask in their order.
+            // Candidates request the lease in their listed order, so the first spare is next.
             let next = status.spares().next().map(str::to_owned);
             status.next = next;
         }
@@ -233,7 +235,8 @@ impl View<'_> {
         }
     }
 
-    /// The only node that may run it, if that is unreachable: nothing stops its replica, and nothing takes its place.
+    /// The workload's only node, if that node is unreachable and has no lease. In that case, its replica is neither
+    /// stopped nor replaced.
     fn unreachable_host(&self, record: &WorkloadRecord) -> Option<String> {
         let listed = if let [node] = record.spec.on[..] { Some(node) } else { None };
         let node = listed.or(record.unleased)?;
@@ -244,7 +247,7 @@ impl View<'_> {
         (record.is_wanted() && is_unleased && is_unreachable).then(|| self.input.name(node))
     }
 
-    /// URLs come first, since people look for them.
+    /// Each address with the nodes that serve it. URLs come first, because users look for them.
     fn addresses(&self, record: &WorkloadRecord) -> Vec<(String, Vec<String>)> {
         let mut found = BTreeMap::<(bool, String), Vec<String>>::new();
         for (node, text) in &record.spec.consumers {
@@ -257,7 +260,7 @@ impl View<'_> {
         found.into_iter().map(|((_, address), nodes)| (address, nodes)).collect()
     }
 
-    /// The nodes that may run it.
+    /// The nodes that may run the workload.
     fn candidates(&self, record: &WorkloadRecord) -> Vec<NodeId> {
         // While there are too few relays for a lease, no other node can take over.
         if record.spec.on.len() != 1 && self.planner.only_node(record).is_some() {
@@ -268,7 +271,7 @@ impl View<'_> {
             return [&ownership.owner].into_iter().chain(others).copied().collect();
         }
         if record.has_lease() {
-            // Drained ones are shown too, so that nobody forgets them.
+            // Also show drained nodes, so that the operator does not forget them.
             let present = &record.lease.candidates;
             let on = &record.spec.on;
             let drained = self.planner.agreed.nodes.keys().filter(|node| self.planner.is_drained(**node));
@@ -291,7 +294,7 @@ impl View<'_> {
         if self.input.present.is_some() { "it is unreachable" } else { "its state is unknown without a leader" }
     }
 
-    /// Whether the node reports, and names no failure of its disk.
+    /// Whether the node is reporting, and has not reported a disk failure.
     fn can_write(&self, node: NodeId) -> bool {
         self.input.reports.get(&node).is_some_and(|report| report.store_failure.is_none())
     }
@@ -300,8 +303,9 @@ impl View<'_> {
         self.input.reports.get(&node)?.workloads.replicas.get(name)
     }
 
-    /// The replicas that had to be killed during a stop. All nodes count, because that very stop may have taken a node
-    /// off the candidates. A kill from before the workload was added belongs to an earlier workload of the same name.
+    /// The replicas that had to be killed during a stop. The reports of all nodes are searched, because the same stop
+    /// may have removed a node from the candidates. A kill from before the workload was added belongs to an earlier
+    /// workload of the same name.
     fn killed(&self, name: &Name, record: &WorkloadRecord) -> Vec<KilledReplica> {
         let killed = self.input.reports.keys().filter_map(|node| {
             let (at, reason) = self.report(name, *node)?.kill().filter(|(at, _)| *at >= record.made)?;
@@ -317,8 +321,8 @@ impl View<'_> {
         members.map(|node| self.input.name(node)).collect()
     }
 
-    /// The consumers that accept no connections for the workload, each with the reason. Reports of other nodes are
-    /// ignored.
+    /// The consumers that are not accepting connections for the workload, each with the reason. Reports from nodes that
+    /// are not consumers are ignored.
     fn closed(&self, name: &Name, record: &WorkloadRecord) -> Vec<(String, String)> {
         let closed = record.spec.consumers.keys().filter_map(|node| {
             let ingress = self.input.reports.get(node)?.workloads.closed.get(name)?;
@@ -327,7 +331,7 @@ impl View<'_> {
         closed.collect()
     }
 
-    /// The nodes that were given one of several replicas, are there, and have not started it yet.
+    /// The reachable nodes that have been assigned a replica, but have not started it yet.
     fn starting(&self, name: &Name, record: &WorkloadRecord) -> Vec<String> {
         let placed = record.placements.iter().filter(|(_, placement)| record.is_wanted() && !placement.is_leaving);
         let placed = placed.filter(|_| !record.starts_after_command());
@@ -352,7 +356,8 @@ impl View<'_> {
             Some(true) if !self.can_write(node) => Some(UNWRITABLE),
             Some(true) => None,
         };
-        // A node that is not among the spares gets the images once it is chosen.
+        // Missing images are not an obstacle for a node that is not a spare, because it fetches them only once it is
+        // chosen.
         let prepares = |report: &&WorkloadReport| {
             record.hosts().any(|host| host == node) || report.obstacle(&record.spec.program).is_some()
         };

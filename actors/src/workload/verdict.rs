@@ -104,7 +104,7 @@ fn forecast_one<'a>(fleet: &Fleet, workload: &'a Workload, loss: &Loss<'_>, arri
     forecast
 }
 
-/// The replicas on healthy hosts that the leader would give up, because their nodes could no longer report to it.
+/// The replicas on healthy hosts that the leader would replace, because their nodes could no longer report to it.
 fn abandoned_replicas<'a>(fleet: &Fleet, workload: &'a Workload, loss: &Loss<'_>) -> Vec<&'a str> {
     if fleet.missed.is_empty() || !matches!(workload.succession, Succession::ByPlacement { .. }) {
         return Vec::new();
@@ -114,7 +114,8 @@ fn abandoned_replicas<'a>(fleet: &Fleet, workload: &'a Workload, loss: &Loss<'_>
     nodes
 }
 
-/// A replica on a healthy host stops when too few relays renew its lease.
+/// Why the loss would end the lease, if it would. Even a replica on a healthy host stops when too few relays renew its
+/// lease.
 fn end_of_lease(workload: &Workload, loss: &Loss<'_>) -> Option<Reason> {
     let supporters = &workload.lease.as_ref()?.supporters;
     if !supporters.working.iter().any(|relay| loss.takes(relay)) {
@@ -165,7 +166,7 @@ fn replace_replicas<'a>(
     };
 }
 
-/// The position of the next successor in the line. Only a leader can skip a node that is full.
+/// The index in `nodes` of the next node to get a replica. Only a leader can skip a node that is full.
 fn next_placement(workload: &Workload, nodes: &[&str], decider: Decider, arrivals: &Arrivals<'_>) -> usize {
     if !matches!(decider, Decider::Leader { prefers_room: true }) {
         return 0;

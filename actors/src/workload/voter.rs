@@ -74,7 +74,7 @@ impl VoterHandler {
         let origin = context();
         let done = move |stored: Result<(), StoreError>| match stored {
             Ok(()) => {
-                // The vote is sent in this event's turn, so the event belongs to the request's trace.
+                // The vote is sent while this event is handled, so the event belongs to the request's trace.
                 let _in_trace = ContextGuard::new(origin);
                 let _ = voter.send(Event::Stored { number });
             }

@@ -27,7 +27,7 @@ fn backup_source(error: &Error) -> BackupError {
 }
 
 impl TaskRunner {
-    /// Runs the backup task of the host that holds the data.
+    /// Runs the backup task on the host that owns the data.
     pub(super) async fn back_up_data(&self) -> ErrandState {
         if self.view.has_only_images() {
             return self.end_backup(self.back_up_images().await);
@@ -96,8 +96,8 @@ impl TaskRunner {
         Ok(OpenRepository { store, repository, is_new, maintenance })
     }
 
-    /// Checks that the repository works and that the roots still hold the workload's data, before the workload is
-    /// paused.
+    /// Checks that the repository works and that the volumes and directories still contain the workload's data. This
+    /// runs before the workload is paused.
     async fn prepare_data(&self) -> Result<(OpenRepository, Option<DataView>), BackupError> {
         let opened = self.open_repository().await?;
         let runner = &self.runner;

@@ -152,8 +152,8 @@ impl TaskRunner {
         writing_allowed: oneshot::Receiver<()>,
     ) -> Result<Vec<String>, Error> {
         let runner = &self.runner;
-        // Opening for `Send` rejects data that others are using, and creates no volume. A replica could otherwise start
-        // on an empty volume.
+        // Open for `Send`, which rejects data that others are using and does not create missing volumes. If a volume
+        // were created here, a replica could start on it while it is still empty.
         let files = runner.host.open(self.wanted(DataPurpose::Send)).await?.files;
         let mut site = runner.lock_site().await;
         let mut restore = self.begin_restore(&mut site, &files).await?;
@@ -187,8 +187,8 @@ impl TaskRunner {
         self.writers.close_gate_and_wait().await.map_err(|error| Error::Failed(error.to_string()))?;
         self.announce(ErrandState::Writing);
         let files = self.open_stopped_data().await?;
-        // If this task is cancelled, replicas must stay blocked until the host has checked whether the files are
-        // consistent.
+        // Set the flag before writing. If this task is canceled, replicas must stay blocked until the host has checked
+        // whether the files are consistent.
         runner.custody.state().kept.is_half_restored = true;
         restore.write(&files, id.0).await?;
         drop(site);

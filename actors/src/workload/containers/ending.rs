@@ -1,4 +1,5 @@
-//! Handles the end of a replica: finds the reason, reports it to the node, and removes the non-persistent containers.
+//! Handles the end of a replica: finds out why it stopped, reports that to the node, and removes the non-persistent
+//! containers.
 
 use std::time::Duration;
 
@@ -21,7 +22,8 @@ use crate::ports::{
 /// How long a failure report waits for the exit status and the last output. This also delays the next replica.
 const EXPLAIN_MAX: Duration = Duration::from_millis(600);
 
-/// The timeout for the last output, and again for the removal. The next cleanup removes anything that is left.
+/// The timeout for recording the last output, and separately for removing the containers. The next cleanup removes
+/// anything that is left.
 const CLEANUP_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The state of a container that was killed by SIGKILL.
@@ -39,8 +41,9 @@ pub(super) const fn failed(reason: String) -> ReplicaEnd {
 
 /// Tells the keeper to kill a replica that cannot continue, and returns the error for [`close`].
 ///
-/// If the replica is already stopping, this does neither, because its keeper has closed the gate, which makes any start
-/// fail. The exception is a container that the keeper does not hold, because the keeper's stop does not reach it.
+/// If the replica is already stopping, this does nothing and returns `None`, because a stopping keeper makes every
+/// container start fail, so the error is expected. [`Refusal::Unfenced`] is still returned, because the keeper cannot
+/// stop a container that is not registered with it.
 pub(super) fn abort(host: &Host, replica: &Replica, keeper: &dyn FenceHandle, refusal: Refusal) -> Option<Refusal> {
     let is_stop_requested = replica.state().is_stop_requested;
     let is_ending = is_stop_requested || host.clock.now() >= replica.ends_from();
@@ -56,7 +59,8 @@ pub(super) async fn close(mut observer: Observer<'_>, end: ReplicaEnd, given_up:
     let host = observer.host;
     let replica = observer.replica;
     if matches!(given_up, Some(Refusal::Unfenced(_))) {
-        // The keeper's proof does not cover that container, so the replica lasts until the engine has removed it.
+        // The keeper cannot prove that an unregistered container has stopped, so the replica does not count as ended
+        // until the engine has removed its containers.
         host.retry_until_ok(|| host.engine.remove(replica.id_on_engine())).await;
     }
     original::prevent_late_starts(host, replica).await;
@@ -77,7 +81,7 @@ pub(super) async fn close(mut observer: Observer<'_>, end: ReplicaEnd, given_up:
 }
 
 async fn record_last_output(observer: &mut Observer<'_>) {
-    // A container that exited immediately may not have been seen yet, and then has no recorder.
+    // A container that exited immediately may not have been inspected yet, so its output is not being recorded.
     let _ = observer.inspect().await;
     observer.all_output_recorded().await;
 }
@@ -85,7 +89,7 @@ async fn record_last_output(observer: &mut Observer<'_>) {
 /// Adds the engine's explanation of the exit to the keeper's report, waiting at most [`EXPLAIN_MAX`].
 async fn explain_exit(observer: &mut Observer<'_>, mut end: ReplicaEnd) -> ReplicaEnd {
     let host = observer.host;
-    // The engine's latest response is used even on timeout.
+    // Declared outside the future, so that the engine's latest response is still available after a timeout.
     let mut response = Ok(Vec::new());
     let pending_request = async {
         let mut backoff = host.backoff();
@@ -138,15 +142,16 @@ async fn clean_up(mut observer: Observer<'_>) {
     let replica = observer.replica;
     let (may_have_clones, is_detached) = {
         let state = replica.state();
-        // A project may have clones alongside its originals.
+        // A project may have both adopted containers and containers that the node created.
         (!state.is_original || state.project.is_some(), state.is_detached)
     };
-    // A detached original keeps running, so its output never ends.
+    // An adopted container that was handed back to the user keeps running, so its output never ends.
     if !is_detached {
         tokio::select! {
             biased;
             _ = host.within(CLEANUP_TIMEOUT, observer.all_output_recorded()) => {}
-            // The next replica records the same containers, so each line would be copied twice.
+            // The next replica reuses persistent containers. Stop recording when it starts, or each line would be
+            // recorded twice.
             () = next_replica(host, replica), if replica.is_lasting() => {}
         }
     }

@@ -1,5 +1,5 @@
-//! Stops and blocks *foreign* containers, which someone else created for a workload, as `docker compose up` does. They
-//! have no gate, and may use the same data.
+//! Stops and blocks *foreign* containers, which someone else created for a workload, for example with
+//! `docker compose up`. They are not fenced by the keeper, and may write to the workload's data.
 
 use std::{convert::Infallible, future::pending, sync::Arc};
 
@@ -12,8 +12,8 @@ use crate::ports::{
     foreign::{ForeignContainer, ForeignEngine, ForeignQuery, ForeignState},
 };
 
-/// How often one check tries to block the containers. Compose may start a container just before it is blocked, and a
-/// later check continues if that keeps happening.
+/// The maximum number of attempts to block the containers in one check. Compose may start a container just before it is
+/// blocked. If that keeps happening, the next check tries again.
 const ATTEMPTS_MAX: usize = 3;
 
 /// Stops a foreign container without removing it.
@@ -25,7 +25,7 @@ pub(super) async fn stop(host: &Host, workload: &Name, id: &str, name: &str) -> 
 
 /// Keeps the engine from starting a container at the next boot.
 async fn disable_restarts(host: &Host, id: &str) {
-    // Podman cannot change the policy, but the container must still be stopped.
+    // Ignore the error: Podman cannot change the restart policy, but the container must still be stopped.
     let _ = host.engine.set_restart_policy(id.to_owned(), "no".to_owned()).await;
 }
 
@@ -33,9 +33,9 @@ async fn disable_restarts(host: &Host, id: &str) {
 pub(super) struct Guard<'a> {
     host: &'a Host,
     replica: &'a Replica,
-    /// The originals that the keeper holds. They are part of the replica.
+    /// The IDs of the adopted containers that the keeper supervises. They belong to the replica and are not foreign.
     originals: Vec<String>,
-    /// Held during a check, so that an older list never replaces a newer list.
+    /// Held during a check, so that concurrent checks cannot overwrite a newer container list with an older list.
     checking: Mutex<()>,
 }
 
@@ -58,7 +58,8 @@ impl<'a> Guard<'a> {
         }
     }
 
-    /// Stops and blocks the foreign containers, and passes them to the services. Returns the plan that it checked.
+    /// Stops and blocks the foreign containers, and reports them to `Services`. Returns the plan that was checked, or
+    /// `None` if there is no plan yet.
     pub(super) async fn check(&self) -> Result<Option<Arc<ContainerPlan>>, EngineError> {
         let _checking = self.checking.lock().await;
         let query = self.replica.with_project(|project| Some(project.services.foreign_query(project.plan.clone()?)));
@@ -100,7 +101,8 @@ impl<'a> Guard<'a> {
         Ok(found)
     }
 
-    /// Whether a container is an original that an earlier replica held. This replica waited for its seal (`room`).
+    /// Whether this is an adopted container that an earlier replica ran. Such a container cannot start, because this
+    /// replica waited until it was sealed (see `room`).
     fn is_sealed(&self, plan: &ContainerPlan, id: &str) -> bool {
         let mut recorded = plan.original.iter().flat_map(|original| &original.containers);
         self.originals.is_empty()
@@ -112,7 +114,8 @@ impl<'a> Guard<'a> {
         let workload = &self.replica.id.workload;
         let ForeignContainer { id, name, .. } = container;
         if container.state == ForeignState::Running {
-            // The next attempt blocks it, unless it is an original that has been sealed by then.
+            // Only stop it for now. The next attempt blocks it, unless it is an adopted container that has been sealed
+            // by then.
             return stop(self.host, workload, id, name).await;
         }
         let state = engine.block(workload.clone(), container.clone()).await?;

@@ -38,20 +38,22 @@ pub(super) struct Host {
     pub(super) originals: Mutex<BTreeMap<Name, KnownOriginal>>,
 }
 
-/// This worker's in-memory state for an original.
+/// This worker's in-memory state for an original (an adopted container or project).
 #[derive(Debug, Default)]
 pub(super) struct KnownOriginal {
-    /// The original, from when its restart policies are disabled until a keeper holds it.
+    /// Set from when its restart policies are disabled until a keeper supervises it. If the workload is removed in that
+    /// time, the policies are restored from this value.
     pub(super) unprotected: Option<Original>,
     /// Whether its keeper has stopped it, which the engine may not have noticed yet.
     pub(super) is_winding_down: bool,
-    /// The containers that were stopped because they replaced it.
+    /// The IDs of the containers that someone started in its place, and that the node has stopped.
     pub(super) new_containers: BTreeSet<String>,
     /// When the original was last stopped because someone had restarted it.
     pub(super) stopped_again: Option<MonotonicTime>,
-    /// Whether part of it was restarted in order to give it back.
+    /// Whether some of its containers were started while others kept running, when it was handed back to the user. Its
+    /// proxies then have to reload.
     pub(super) was_restarted: bool,
-    /// The entry that added the workload whose original was given back.
+    /// Set once the original has been handed back to the user. The value is the log entry that added the workload.
     pub(super) released: Option<Version>,
 }
 
@@ -120,7 +122,8 @@ impl Host {
     pub(super) async fn sweep(&self, only: Option<&Name>) -> Result<(), EngineError> {
         let mut outcome = Ok(());
         for replica in self.engine.replicas().await? {
-            // A replica is live before it has any container, so none that was listed can become live later.
+            // A replica is registered as live before its containers are created. A listed replica that is not live has
+            // therefore ended, and cannot be one that is still starting.
             let is_live = lock(&self.live).contains_key(&replica) || lock(&self.one_offs).contains(&replica);
             if !is_live && !replica.is_lasting() && only.is_none_or(|workload| *workload == replica.workload) {
                 match self.engine.remove(replica).await {

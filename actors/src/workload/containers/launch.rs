@@ -1,7 +1,8 @@
-//! Creates and starts a replica's containers behind an open gate.
+//! Creates and starts a replica's containers, and registers them with the keeper.
 //!
 //! The engine may still execute a call after it has timed out. Each attempt therefore starts over with the creation
-//! step, which finds existing containers, and only the gate decides whether a late start can still run anything.
+//! step, which finds existing containers. A late start is safe, because it fails once the keeper has removed the gate
+//! directory that the containers mount.
 
 use std::{convert::Infallible, sync::Arc, time::Duration};
 
@@ -14,8 +15,8 @@ use crate::ports::{
     fence::{FenceHandle, FirstProcess},
 };
 
-/// How long the engine may keep reporting a container as running while its keeper cannot hold it. A container that
-/// simply exited is reported within a second, even on a busy host.
+/// How long to retry registering a container with the keeper while the engine reports it as running. Registration also
+/// fails if the container has just exited, but the engine reports that within a second, even on a busy host.
 pub(super) const UNHELD_MAX: Duration = Duration::from_secs(5);
 
 pub(in crate::workload) fn plan(workload: Name, program: ProgramSpec, setup: &ContainerSetup) -> ContainerPlan {
@@ -71,7 +72,7 @@ pub(super) fn is_worth_retrying(error: &EngineError) -> bool {
 pub(super) enum Refusal {
     /// The engine rejected its containers, or one of them exited.
     Failed(String),
-    /// A container is running where its keeper cannot reach it.
+    /// A container may be running, but could not be registered with the keeper.
     Unfenced(String),
     /// It stopped for a reason that is not its revision's fault.
     Abandoned(String),
@@ -87,7 +88,7 @@ pub(super) struct Launch<'a, 'b> {
 
 /// The outcome of an attempt in which no engine call failed.
 enum Attempt {
-    /// The containers run, and the keeper holds them.
+    /// The containers are running and registered with the keeper.
     Running(Vec<Container>),
     GiveUp(Refusal),
 }
@@ -140,20 +141,20 @@ impl Launch<'_, '_> {
         }
     }
 
-    /// Tells the keeper to hold containers while their start call is still pending. Starting a project may take minutes
-    /// for one service, and the response to any start may be lost.
+    /// Registers containers with the keeper while the start call is still pending. One service of a project may take
+    /// minutes to start, and the response to any start call may be lost.
     async fn hold_as_they_start(&mut self) -> Infallible {
         let mut changed = self.observer.host.engine.changed();
         loop {
             changed.await;
             changed = self.observer.host.engine.changed();
-            // If this fails, the inspection after the start catches up.
+            // If this fails, the inspection after the start call registers the containers.
             let _ = self.inspect_and_hold().await;
         }
     }
 
-    /// Inspects the containers, and tells the keeper to hold the running ones. Returns the containers, plus a reason if
-    /// a possibly running container is not held.
+    /// Inspects the containers, and registers the running ones with the keeper. Returns the containers, plus an error
+    /// message if a container that may be running could not be registered.
     async fn inspect_and_hold(&mut self) -> Result<(Vec<Container>, Option<String>), EngineError> {
         let containers = self.observer.inspect().await?;
         let mut unheld = None;

@@ -1,12 +1,12 @@
 //! The task that runs one replica, from its start to its end.
 //!
-//! A new replica first chooses what its keeper will hold (`subject`), and starts that keeper. It then runs in one of
-//! three ways, until the keeper reports its end:
+//! A new replica first chooses what its keeper (the watchdog process) will supervise, in `subject`, and starts that
+//! keeper. It then runs in one of three ways, until the keeper reports that the replica has stopped:
 //!
-//! | the keeper holds | function | what happens |
+//! | the keeper supervises | function | what happens |
 //! |---|---|---|
 //! | a project | [`run_project`] | It waits out any [`Conflict`]. Then `project_loop` keeps the services running. |
-//! | an original | [`take_over`] | The containers are already running, so nothing is started. |
+//! | adopted containers | [`take_over`] | The containers are already running, so nothing is started. |
 //! | new containers | [`run_containers`] | It waits out any [`Conflict`]. Then `launch` creates and starts them once. |
 //!
 //! All three lead to `ending`, which reports the end and removes the containers unless they are persistent. Pending
@@ -47,7 +47,7 @@ pub(super) async fn begin(host: Arc<Host>, replica: Arc<Replica>, start: Replica
     let mut plan = launch::plan(start.workload.clone(), start.program.clone(), &start.setup);
     plan.secrets.clone_from(&start.secrets);
     if !is_alone {
-        // The replica in a deployment's other slot may have the original's published ports.
+        // Do not publish the adopted container's ports, because the deployment's other replica may still be using them.
         plan.has_original = false;
     }
 
@@ -168,7 +168,7 @@ async fn run_containers(
     close(observer, end, given_up).await;
 }
 
-/// Runs the original as the replica. If part of it has already stopped, the rest is stopped too.
+/// Runs the adopted containers as the replica. If some of them have already stopped, the rest are stopped too.
 async fn take_over(
     host: &Host,
     replica: &Replica,
@@ -196,7 +196,8 @@ async fn take_over(
     close(observer, end, None).await;
 }
 
-/// A keeper now holds the original, so removing its workload must not re-enable its restart policies.
+/// Records that a keeper now supervises the adopted containers. From now on, removing the workload must not re-enable
+/// their restart policies.
 fn note_original_held(host: &Host, replica: &Replica) {
     host.known(&replica.id.workload, |known| known.unprotected = None);
 }

@@ -18,7 +18,8 @@ pub(super) struct Observer<'a> {
 
 /// Copies the output of one run of a container, until it is dropped.
 struct Recorder {
-    /// The first process of that run. `None` if the container had already exited when it was seen.
+    /// The PID of the container's init process in that run. `None` if the container had already exited when it was
+    /// first inspected.
     pid: Option<u32>,
     task: JoinSet<()>,
 }
@@ -38,11 +39,12 @@ impl<'a> Observer<'a> {
         Ok(containers)
     }
 
-    /// Passes these containers to the network, and records the output of each that has started.
+    /// Reports these containers to the replica's network, and starts recording the output of those that have started.
     pub(super) fn note(&mut self, containers: &[Container]) {
         let started: Vec<Container> =
             containers.iter().filter(|container| container.state != ContainerState::Created).cloned().collect();
-        // A service may wait minutes for its start, and the loop announces that start to the network.
+        // Leave out a project's unstarted containers, because a service may wait minutes for its start. The project's
+        // loop notifies the network just before it starts them.
         let has_services = self.replica.state().project.is_some();
         self.replica.network.enter(if has_services { &started } else { containers });
         self.recorders.retain(|id, _| containers.iter().any(|container| container.id == *id));
@@ -58,8 +60,8 @@ impl<'a> Observer<'a> {
         }
     }
 
-    /// Forgets a container that is about to start again. Its next run then gets a recorder even if that run has ended
-    /// by the next inspection.
+    /// Drops the recorder of a container that is about to restart. This ensures that the next run is recorded, even if
+    /// it has already exited by the next inspection.
     pub(super) fn forget(&mut self, container: &str) {
         self.recorders.remove(container);
     }

@@ -1,5 +1,6 @@
-//! Runs a one-off container with its own gate and keeper. The engine knows it by an epoch that no replica has, so it
-//! does not belong to any replica, but the cleanup of replica leftovers removes it too.
+//! Runs a one-off container, which has its own keeper and gate directory. On the engine, it is identified by an epoch
+//! from a range that replicas never use. It therefore does not belong to any replica, but the cleanup of replica
+//! leftovers still removes it.
 
 use std::{future::ready, sync::Arc, time::Duration};
 
@@ -19,7 +20,7 @@ use crate::ports::{
     replica::{EndFuture, HostUsage, OutcomeFuture, ReplicaHandle},
 };
 
-/// How long the engine may keep reporting a container as running while its keeper cannot hold it.
+/// How long to retry registering the container with its keeper while the engine reports it as running.
 const UNHELD_MAX: Duration = Duration::from_secs(5);
 
 /// How long the removal is retried. After that, it is left to the next cleanup.
@@ -82,7 +83,7 @@ pub(super) fn register(
     (Arc::new(Keeper(keeper)), removal)
 }
 
-/// Opens the gate. The caller must run the returned task.
+/// Starts the one-off's keeper. The caller must run the returned task, which removes the container afterward.
 pub(super) async fn open(
     host: Arc<Host>,
     OneOffStart { own, epoch, neighbors, request }: OneOffStart,
@@ -120,7 +121,8 @@ enum HoldError {
     Keeper(String),
 }
 
-/// Tells the keeper to tie and signal the container, unless it has already exited.
+/// Registers the container with the keeper, unless it has already exited. The keeper can then signal it, and the kernel
+/// kills it if the keeper dies.
 async fn hold(
     host: &Host,
     keeper: &dyn FenceHandle,
@@ -133,7 +135,8 @@ async fn hold(
         let containers = host.engine.inspect(Selection::Ids(vec![id.clone()])).await?;
         network.enter(&containers);
         let Some(process) = containers.first().and_then(launch::first_process) else { return Ok(()) };
-        // The keeper outlasts the process, so that the container is not removed before its status has been read.
+        // `is_one_off` keeps the keeper running after the process exits. Otherwise the container could be removed
+        // before its exit status has been read.
         match keeper.hold(FirstProcess { is_one_off: true, ..process }).await {
             Ok(()) => return Ok(()),
             Err(reason) if host.clock.now() >= give_up => return Err(HoldError::Keeper(reason)),

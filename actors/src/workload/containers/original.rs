@@ -1,5 +1,8 @@
-//! Manages an original (an adopted container or project) outside of its time as a replica: before the takeover, after
-//! it stops, and when it is given back. Nothing here removes or recreates an original.
+//! Manages an *original* (an adopted container or project) while it is not running as a replica: before the takeover,
+//! after it stops, and when it is handed back to the user. Nothing here removes or recreates an original.
+//!
+//! A stopped original is *sealed*: an empty, frozen cgroup takes the place of its cgroup, so the engine cannot start
+//! it.
 
 use std::{collections::BTreeSet, time::Duration};
 
@@ -26,8 +29,8 @@ use crate::ports::{
 /// The restart policy with which the engine leaves a stopped container alone.
 const NO_RESTART: &str = "no";
 
-/// How long sealing is retried before it is reported as a problem. The engine removes a container's cgroup soon after
-/// it exits.
+/// How long sealing is retried before it is reported as a problem. Sealing fails until the engine has removed the
+/// container's cgroup, which it does soon after the container exits.
 pub(super) const SEAL_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// How long a keeper may take to exit after it has detached.
@@ -64,7 +67,7 @@ pub(super) async fn disable_restart_policies(
         host.known(workload, |known| *known = KnownOriginal { unprotected, ..KnownOriginal::default() });
     }
     if turn_off_restarts(host, &containers).await? {
-        // A restart that was already pending still happens.
+        // Inspect again, because disabling a policy does not cancel a restart that is already pending.
         containers = inspect(host, original).await?;
     }
     for Container { name, state, restart_policy, .. } in &containers {
@@ -154,7 +157,7 @@ fn is_replica(host: &Host, workload: &Name) -> bool {
 
 async fn seal(host: &Host, workload: &Name) -> Result<(), String> {
     let attempt = || async {
-        // A seal would make the starts of a new replica fail.
+        // Do not seal if a new replica has appeared, because it could then not start these containers.
         if is_replica(host, workload) { Ok(()) } else { host.fence.seal(workload).await }
     };
     match host.within(SEAL_TIMEOUT, host.retry_until_ok(attempt)).await {
@@ -163,8 +166,8 @@ async fn seal(host: &Host, workload: &Name) -> Result<(), String> {
     }
 }
 
-/// Seals the originals of a replica whose keeper has ended, if the engine may still execute a pending start. Only then
-/// is it proven that no part of the replica can run.
+/// Seals a stopped replica's adopted containers if a start request for any of them got no response. The engine may
+/// still execute that request, so only the seal proves that no part of the replica can run.
 pub(super) async fn prevent_late_starts(host: &Host, replica: &Replica) {
     let is_detached = replica.state().is_detached;
     if is_detached || replica.with_project(|project| project.pending_original_starts) == 0 {
@@ -284,7 +287,8 @@ async fn release_original(
     Ok(OriginalState::GivenBack)
 }
 
-/// Makes an original's proxies resolve their names again, if they kept running alongside clones with other addresses.
+/// Makes the proxies in an adopted project resolve service names again. A proxy that kept running while clones replaced
+/// other services may still have the addresses of those clones.
 async fn reload_proxies(host: &Host, workload: &Name, original: &Original) -> Result<(), EngineError> {
     if !host.known(workload, |known| known.was_restarted) {
         return Ok(());
@@ -342,7 +346,8 @@ pub(super) async fn forget_others(host: &Host, kept: &BTreeSet<Name>) -> Result<
     let mut all: BTreeSet<Name> = lock(&host.originals).keys().cloned().collect_set();
     all.extend(host.fence.originals());
     for workload in all.difference(kept) {
-        // The names are not free until the clones are gone. The caller's own sweep reports any clone that remains.
+        // Remove the clones first, because they have the names that the adopted containers get back. An error is
+        // ignored here, because the caller's own sweep reports it.
         let _ = host.sweep(Some(workload)).await;
         restore_names(host, workload).await?;
         host.fence.unseal(workload).await.map_err(EngineError::unavailable)?;

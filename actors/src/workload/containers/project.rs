@@ -17,8 +17,8 @@ use crate::ports::{
 };
 
 impl Replica {
-    /// Calls `with` under the state lock, after giving the services the replica's latest timing. Returns the default
-    /// value if the replica is not a project.
+    /// Calls `with` under the state lock, after passing the replica's latest timing settings to the services. Returns
+    /// the default value if the replica is not a project.
     pub(super) fn with_project<T: Default>(&self, with: impl FnOnce(&mut Project) -> T) -> T {
         let mut outcome = T::default();
         self.change(|state| {
@@ -91,7 +91,7 @@ impl ProjectHandle for Replica {
     fn takes_requests(&self, service: &str) -> bool {
         let state = self.state();
         let Some(project) = &state.project else { return false };
-        // After a reload, the containers are known before the engine has responded.
+        // Use `state.containers`, which is restored after a node reload before the engine has responded.
         let mut containers = state.containers.iter();
         containers.any(|container| container.service == service && project.services.takes_requests(container))
     }

@@ -1,17 +1,17 @@
-//! The loop that keeps the services of a Compose project running, from its keeper's start to the replica's end.
+//! The loop that keeps a Compose project's services running, from when its keeper starts until the replica stops.
 //!
-//! Each *turn* inspects the containers, tells the keeper to hold the running ones, blocks foreign containers, persists
-//! any changes, and executes the single step that `services` chooses. A turn ends in one of three ways:
+//! Each iteration inspects the containers, registers the running ones with the keeper (the watchdog), blocks foreign
+//! containers, persists any changes, and executes the one step that `services` chooses. It has three possible outcomes:
 //!
 //! | outcome | when | what follows |
 //! |---|---|---|
-//! | [`NextAction::SleepUntil`] | The step is done, or nothing is due. | the next iteration, at that time |
-//! | an error | The engine is down or unresponsive, or a container is not held yet. | the next turn, after a pause |
-//! | [`NextAction::GiveUp`] | The engine rejects the first start, or a container stays unheld. | the replica's end |
+//! | [`NextAction::SleepUntil`] | The step is done, or nothing is due. | The loop sleeps until that time. |
+//! | an error | The engine is down or unresponsive, or registering a container failed. | The loop backs off. |
+//! | [`NextAction::GiveUp`] | The engine rejects the first start, or registration keeps failing. | The replica stops. |
 //!
-//! The next turn starts earlier if the engine or the keeper reports a change, or the node makes a request. The loop
-//! also aborts if all containers have stopped while the engine is down. It does not watch for the replica's end,
-//! because its caller drops it then.
+//! The loop wakes early if the engine or the keeper reports a change, or the node makes a request. It also aborts if
+//! all containers have stopped while the engine is down. It does not check whether the replica has stopped, because the
+//! caller drops the future in that case.
 
 use std::{collections::BTreeMap, convert::Infallible, mem::take, sync::Arc, time::Duration};
 
@@ -43,8 +43,8 @@ const OUTPUT_WAIT: Duration = Duration::from_millis(600);
 /// The delay after a step that repeats the previous step. Without it, a step with no effect would spin.
 const REPEAT_PAUSE: Duration = Duration::from_millis(250);
 
-/// How long a start waits for the engine's response before it inspects the containers anyway. An earlier inspection
-/// could end the watch for a container's network namespace.
+/// How long to wait for the response to a start request before inspecting the containers anyway. An inspection before
+/// the container runs would cancel the watch that opens link listeners in its network namespace.
 const RESPONSE_WAIT: Duration = Duration::from_secs(2);
 
 pub(super) struct ProjectLoop<'a, 'b> {
@@ -55,14 +55,14 @@ pub(super) struct ProjectLoop<'a, 'b> {
     engine: Arc<dyn ProjectEngine>,
     site: Site,
     stored: Stored,
-    /// The plan for which the engine last provided what existing containers need.
+    /// The last plan for which [`ProjectEngine::provide`] has prepared the mounts and files that containers need.
     provided: Option<Arc<ContainerPlan>>,
-    /// What the keeper was last told about each running container, by container ID.
+    /// The PID and stop rule that were last registered with the keeper for each running container, by container ID.
     held: BTreeMap<String, Held>,
     hold: Hold,
-    /// Whether the engine has been down since the services last observed their containers.
+    /// Whether the engine was unavailable at any time since the services last received a container list.
     was_engine_down: bool,
-    /// The status of the services at the latest turn. The node is notified when it changes.
+    /// The status of the services in the latest iteration. The node is notified when it changes.
     last_status: ProjectStatus,
     last_step: Option<Step>,
 }
@@ -73,7 +73,7 @@ struct Held {
     rule: StopRule,
 }
 
-/// Whether the keeper held every running container at the latest inspection.
+/// Whether every running container was registered with the keeper at the latest inspection.
 enum Hold {
     Complete,
     /// No step is taken in this state, and the loop aborts once it has lasted for [`UNHELD_MAX`].
@@ -83,7 +83,7 @@ enum Hold {
     },
 }
 
-/// The outcome of a turn that did not end in a transient error.
+/// The outcome of an iteration that did not end in a transient error.
 enum NextAction {
     SleepUntil(MonotonicTime),
     GiveUp(Refusal),
@@ -126,7 +126,7 @@ impl<'a, 'b> ProjectLoop<'a, 'b> {
         }
     }
 
-    /// Runs turns until the replica cannot continue, and returns the reason.
+    /// Runs the loop until the replica cannot continue, and returns the reason.
     pub(super) async fn run(self) -> Refusal {
         self.replica.with_project(|project| project.services.workload = self.replica.id.workload.to_string());
         let guard = Guard::new(self.host, self.replica, self.keeper.project().unwrap_or_default().originals);
@@ -142,7 +142,7 @@ impl<'a, 'b> ProjectLoop<'a, 'b> {
         let replica = self.replica;
         let mut backoff = host.backoff();
         loop {
-            // These three are set up before the turn, so that a change during the turn is not missed.
+            // Subscribe before the iteration, so that a change during the iteration is not missed.
             let engine_changed = host.engine.changed();
             let keeper_changed = self.keeper.changed();
             let requests = replica.with_project(|project| project.requests);
@@ -179,14 +179,13 @@ impl<'a, 'b> ProjectLoop<'a, 'b> {
         }
     }
 
-    /// The IDs of the containers whose first processes are running. The keeper knows them even while the engine is
-    /// unresponsive.
+    /// The IDs of the containers whose init process is running. The keeper knows this even if the engine hangs.
     fn running_containers(&self) -> Vec<String> {
         self.keeper.project().map(|project| project.running).unwrap_or_default()
     }
 
-    /// Returns whether the main service is running, or any service if the project has no main service. If the main
-    /// service has exited, the node is told immediately, so that it stops sending connections there.
+    /// Returns whether the main service is running. If the project has none, any running service counts. If the main
+    /// service has exited, this also notifies the node immediately, so that it stops sending connections there.
     fn check_main_service(&self) -> bool {
         let running = self.running_containers();
         let main = self.last_status.main.as_ref();
@@ -219,7 +218,7 @@ impl<'a, 'b> ProjectLoop<'a, 'b> {
             return Err(EngineError::new(EngineErrorKind::Unanswered, why.clone()));
         }
         if is_ending {
-            // A keeper that has started stopping has closed the gate, and the exits that follow are not failures.
+            // Once the keeper is shutting down, containers cannot start and their exits are expected.
             return Ok(NextAction::SleepUntil(MonotonicTime::NEVER));
         }
         for container in &containers {
@@ -230,7 +229,8 @@ impl<'a, 'b> ProjectLoop<'a, 'b> {
 
         self.stored.read(self.replica, &containers).await?;
         let causes = self.query_exit_causes(&containers).await?;
-        // This follows the inspection, so it finds any container that Compose created before it stopped one of ours.
+        // Check after the inspection. Compose creates a replacement before it stops one of our containers, so if the
+        // inspection saw such a stop, this check finds the replacement.
         let checked = guard.check().await?;
         check_ports(self.replica, &containers);
         let Some((step, plan)) = self.choose_step(containers.clone(), &causes) else {
@@ -253,7 +253,7 @@ impl<'a, 'b> ProjectLoop<'a, 'b> {
         let mut errors = Vec::new();
         match step {
             Step::Rest(until) => return Ok(NextAction::SleepUntil(until)),
-            // The plan arrived during this turn, so the check did not cover its services.
+            // The plan arrived during this iteration, so its services have not been checked for foreign containers yet.
             Step::Start(_) if !checked.is_some_and(|checked| Arc::ptr_eq(&checked, &plan)) => {}
             Step::Announce(announcement) => announce(host, self.replica, announcement).await,
             Step::Stop(stops) => self.stop(stops).await?,
@@ -267,7 +267,7 @@ impl<'a, 'b> ProjectLoop<'a, 'b> {
         self.end_iteration(errors, next_turn)
     }
 
-    /// Inspects the containers, and tells the keeper to hold the running ones.
+    /// Inspects the containers, and registers the running ones with the keeper.
     async fn inspect_and_hold(&mut self) -> Result<Vec<Container>, EngineError> {
         let containers = self.observer.inspect().await?;
         self.held.retain(|id, _| containers.iter().any(|container| container.id == *id && container.pid().is_some()));
@@ -279,7 +279,7 @@ impl<'a, 'b> ProjectLoop<'a, 'b> {
             if self.held.get(&container.id) == Some(&held) {
                 continue;
             }
-            // To the keeper every service is a one-off, because no exit of a service ends the replica.
+            // Register every service as a one-off, so that the keeper does not stop the replica when a service exits.
             let process = FirstProcess { is_one_off: true, ..process };
             match self.keeper.hold_service(process, rule).await {
                 Ok(()) => {
@@ -305,7 +305,7 @@ impl<'a, 'b> ProjectLoop<'a, 'b> {
         for container in self.replica.with_project(|project| project.services.new_exits(containers)) {
             let id = container.id.clone();
             let cause = match self.engine.exit_cause(container).await? {
-                // Not every engine can report that it shut down.
+                // Not every engine reports its own shutdown, so attribute an exit during an outage to a shutdown.
                 ExitCause::Own if self.was_engine_down => ExitCause::Shutdown,
                 cause => cause,
             };
@@ -314,8 +314,8 @@ impl<'a, 'b> ProjectLoop<'a, 'b> {
         Ok(causes)
     }
 
-    /// Unseals the originals that a reboot or the end of the last replica sealed, so that the node and `docker start`
-    /// can start them.
+    /// Unseals the stopped adopted containers that may run again, so that the node and `docker start` can start them.
+    /// They were sealed after a reboot, or when the previous replica stopped.
     async fn unseal_idle_originals(&self) {
         for id in self.replica.with_project(|project| project.services.idle_originals()) {
             // If a seal remains, the start fails, and that failure is reported.
@@ -357,7 +357,7 @@ impl<'a, 'b> ProjectLoop<'a, 'b> {
     async fn stop(&mut self, stops: Vec<(String, Duration)>) -> Result<(), EngineError> {
         let quiet = self.replica.with_project(|project| take(&mut project.quiet));
         if !quiet.is_empty() {
-            // The next turn chooses again, and the same step then does not count as a repeat.
+            // The next iteration chooses the step again. Do not delay it as a repeated step.
             self.last_step = None;
             for service_is_quiet in quiet.into_values() {
                 service_is_quiet.await;
@@ -448,21 +448,21 @@ impl<'a, 'b> ProjectLoop<'a, 'b> {
         errors
     }
 
-    /// Tells the keeper to hold containers whose start calls are still pending, because a response may be lost.
+    /// Registers containers with the keeper while their start calls are pending, because a response may be lost.
     async fn hold_as_they_start(&mut self) -> Infallible {
         let host = self.host;
         sleep(&*host.clock, RESPONSE_WAIT).await;
         loop {
             let changed = host.engine.changed();
-            // If this fails, the next turn catches up.
+            // If this fails, the next iteration registers the containers.
             let _ = self.inspect_and_hold().await;
             changed.await;
         }
     }
 
-    /// Determines the outcome of a turn from the errors of its step. If the engine rejects a replica in which nothing
-    /// has run yet, the replica ends, so that another node can try. A later rejection is only a fault of the affected
-    /// service.
+    /// Determines the outcome of an iteration from the errors of its step. If the engine rejects a replica before any
+    /// of its containers has run, the replica stops, so that another node can try. A later rejection is only a fault of
+    /// the affected service.
     fn end_iteration(&self, errors: Vec<LaunchError>, next_turn: MonotonicTime) -> Result<NextAction, EngineError> {
         let host = self.host;
         let mut outcome = Ok(NextAction::SleepUntil(next_turn));

@@ -1,5 +1,6 @@
-//! Reads and writes the project state that outlasts the worker and the replica: the host's notes, and the record of
-//! finished services in the data. `services` determines their content.
+//! Reads and writes the project state that must survive a restart of the worker or the replica. It has two parts: the
+//! *notes*, which are stored on the host, and the record of finished services, which is stored with the workload's
+//! data. `services` determines their content.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
@@ -11,7 +12,7 @@ use crate::ports::{
     services::{Finished, ProjectEngine, ProjectNotes},
 };
 
-/// How long the end of a replica waits for the disk.
+/// How long a stopping replica waits for its notes to be written.
 const WRITE_MAX: Duration = Duration::from_secs(5);
 
 /// A cache of what is on disk, so that only changes are written.
@@ -34,7 +35,8 @@ impl Stored {
         Self { engine, notes: None, records: BTreeMap::new() }
     }
 
-    /// Loads the overlaps into the services, before the first inspection makes their containers reachable.
+    /// Restores the state of zero-downtime updates (overlaps) from the notes. This must precede the first inspection,
+    /// which makes the containers reachable.
     pub(super) async fn read_overlaps(&self, replica: &Replica) -> Result<(), EngineError> {
         if self.notes.is_none() {
             let notes = self.engine.read_notes(replica.id.workload.clone()).await?;

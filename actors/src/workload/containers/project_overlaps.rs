@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use super::{host::Host, replica::Replica};
 use crate::ports::{engine::Container, services::Announcement};
 
-/// Tells the services what the containers listen on, for each service that is being replaced.
+/// Reports the listening ports and Unix sockets of each service that is being replaced to `Services`.
 pub(super) fn check_ports(replica: &Replica, containers: &[Container]) {
     let mut listening = BTreeMap::new();
     for container in containers {

@@ -17,26 +17,29 @@ use crate::ports::{
 /// The additional state of a container replica that runs a project.
 pub(super) struct Project {
     pub(super) services: Services,
-    /// The inputs for its containers. A rediscovered replica has no plan until the node provides one.
+    /// The inputs for creating the containers. A replica that was rediscovered after a worker restart has no plan until
+    /// the node provides one.
     pub(super) plan: Option<Arc<ContainerPlan>>,
-    /// The [`terms`] of its keeper.
+    /// The settings that its keeper was started with. See [`terms`].
     pub(super) terms: String,
-    /// Set by an update for the services that it replaces. The next stop waits for it, so that their connections can
-    /// drain.
+    /// One future per service that an update replaces, which completes when the service's connections have drained. The
+    /// next stop step waits for all of them.
     pub(super) quiet: Quiet,
     /// How many requests the node has made. The loop wakes when this changes.
     pub(super) requests: u64,
-    /// Changes that the node has not picked up yet. An empty value means that the state of a service changed.
+    /// Changes that the node has not picked up yet. `Some` with default contents means that only the status of a
+    /// service changed.
     pub(super) news: Option<News>,
     /// Whether the loop's current step creates or starts containers.
     pub(super) is_launching: bool,
-    /// The number of start calls for originals that got no response. The engine may still execute them, and no gate
-    /// stops them.
+    /// The number of start calls for adopted containers that got no response. The engine may still execute them, and
+    /// closing the gate does not prevent that, because adopted containers do not mount the gate directory.
     pub(super) pending_original_starts: usize,
 }
 
-/// Whether the containers of a new replica are to outlast it. Under a lease they must not, because their epoch is a
-/// fencing token. Nor can a container outlast its scratch volume.
+/// Whether a new replica gets persistent containers, which later replicas reuse. That is not allowed under a lease,
+/// because a container keeps the epoch (a fencing token) that it was created with. It is also not possible with scratch
+/// volumes, which are new for each replica.
 pub(super) fn is_to_last(start: &ReplicaStart) -> bool {
     let mut mounts = start.program.containers.iter().flat_map(|containers| &containers.mounts);
     let has_scratch = mounts.any(|mount| mount.kind == MountKind::Scratch);
@@ -59,7 +62,7 @@ fn named_main(plan: &ContainerPlan) -> &str {
 }
 
 impl Project {
-    /// `lasting_gate` is the cgroup parent of the gate, if the containers outlast the replica.
+    /// `lasting_gate` is the cgroup parent of the containers if they are persistent, and otherwise empty.
     pub(super) fn new(held: &HeldProject, lasting_gate: String) -> Self {
         Self {
             services: Services::new(held, lasting_gate),
@@ -73,7 +76,7 @@ impl Project {
         }
     }
 
-    /// The project that a keeper holds, if it holds one.
+    /// Builds the state for the project that a keeper supervises. `None` if the keeper was not started for a project.
     pub(super) fn held_by(keeper: &dyn FenceHandle) -> Option<Self> {
         let held = keeper.project()?;
         let lasting_gate = if held.lasting.is_empty() { String::new() } else { keeper.gate()?.cgroup_parent };
@@ -106,7 +109,7 @@ impl Project {
         let stops_main = replaces_main && !is_serving_during_update;
         quiet.retain(|service, _| if service.is_empty() { stops_main } else { self.services.is_outgoing(service) });
         self.quiet = quiet;
-        // The node would mistake news about the earlier version for news about this version.
+        // Clear unread events from the earlier version, because the node would attribute them to this version.
         if let Some(news) = &mut self.news {
             news.failure = None;
             news.is_renewed = false;

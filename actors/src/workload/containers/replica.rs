@@ -77,8 +77,8 @@ impl Replica {
         })
     }
 
-    /// Creates a new replica. `others` are the workload's other replicas on this host. If one of them is the original,
-    /// this replica is not.
+    /// Creates a new replica. `others` are the workload's other replicas on this host. If one of them runs the adopted
+    /// containers, this replica does not use those containers.
     pub(super) fn starting(
         id: ReplicaId,
         engine: &Arc<dyn Engine>,
@@ -134,7 +134,8 @@ impl Replica {
         self.state().keeper().cloned()
     }
 
-    /// Whether its containers outlast it. Always false under a keeper from an earlier release.
+    /// Whether its containers are persistent, meaning that later replicas reuse them. Always false under a keeper from
+    /// an earlier release.
     pub(super) fn is_lasting(&self) -> bool {
         self.keeper().and_then(|keeper| keeper.project()).is_some_and(|held| !held.lasting.is_empty())
     }
@@ -224,8 +225,8 @@ impl ReplicaHandle for Replica {
         Box::pin(async move { keeper.ok_or("the replica is still starting")?.freeze(at_most).await })
     }
 
-    /// A freeze does not cover a stopped original, so the freeze is invalid if that original was started in the
-    /// meantime.
+    /// A freeze does not cover adopted containers that were stopped when it began. This therefore fails if any of them
+    /// was started during the freeze.
     fn thaw(&self) -> crate::ports::data::Pending<Result<Duration, String>> {
         let keeper = self.keeper();
         let unfrozen = take(&mut self.state().unfrozen);
@@ -267,7 +268,8 @@ impl ContainerHandle for Replica {
             return self.engine.inspect(Selection::Ids(ids));
         }
         if has_started {
-            // A rediscovered replica may be healthy, so an empty list would mislead its checker.
+            // The replica was rediscovered and its containers are not known yet. Return an error, because an empty list
+            // would make a healthy replica look down to its checker.
             return Box::pin(ready(Err(EngineError::unavailable(
                 "the engine has not reported the replica's state yet",
             ))));
@@ -301,8 +303,8 @@ impl ContainerHandle for Replica {
         if !state.project.as_ref().is_some_and(|project| project.services.has_overlaps()) {
             return connecting;
         }
-        // With this fallback, a crash of a container on trial loses no connection, no matter how late the engine
-        // reports it.
+        // Fall back to the old containers. If a new container crashes during its trial, connections then still succeed,
+        // no matter how late the engine reports the crash.
         with_fallback(connecting, connect(Choice::Standby))
     }
 

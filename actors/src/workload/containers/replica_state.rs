@@ -3,9 +3,9 @@
 //! | from | transition | to |
 //! |---|---|---|
 //! | `Preparing` | `launch`: the engine is asked to start the containers | `Launching` |
-//! | `Preparing`, `Launching` | `start`: the containers run, and the keeper holds them | `Started` |
+//! | `Preparing`, `Launching` | `start`: the containers are running and registered with the keeper | `Started` |
 //! | `Preparing` | `start_project`: a project has its keeper, and its loop starts the services | `Started` |
-//! | any | `end`: nothing of the replica runs, and nothing can start | `Ended` |
+//! | any | `end`: all of its containers have stopped, and none can start | `Ended` |
 //!
 //! A replica that is rediscovered after a worker restart starts as `Started` if its keeper recorded that, and as
 //! `Preparing` otherwise. An order to stop is not a separate phase, because it can arrive in any phase.
@@ -29,10 +29,10 @@ pub(super) struct State {
     /// `None` if the replica was rediscovered, or runs without a deadline.
     pub(super) deadline: Option<Deadline>,
     pub(super) is_stop_requested: bool,
-    /// Whether it is the workload's original, or may turn out to be. A project counts as long as any original container
-    /// may run.
+    /// Whether the replica runs the workload's original (its adopted containers), or may still take it over. For a
+    /// project, this stays true as long as any adopted container may run.
     pub(super) is_original: bool,
-    /// Whether its keeper was told to exit and to leave the original running.
+    /// Whether its keeper was told to exit and to leave the adopted containers running.
     pub(super) is_detached: bool,
     /// The service that has the workload's port.
     pub(super) main_service: String,
@@ -43,13 +43,13 @@ pub(super) struct State {
     /// The services of a project, once it has a keeper.
     pub(super) project: Option<Project>,
     pub(super) timing: Timing,
-    /// The originals that were not running when the latest freeze started.
+    /// The adopted containers that were not running when the latest freeze started.
     pub(super) unfrozen: Vec<Container>,
 }
 
 #[derive(Debug, Default, PartialEq, Eq)]
 enum Phase {
-    /// The replica gets its keeper, and its containers are created.
+    /// The keeper is being started, or the containers are being created.
     #[default]
     Preparing,
     /// The engine has been asked to start the containers. No other worker could finish that start.
@@ -126,7 +126,7 @@ impl State {
         }
     }
 
-    /// Whether the engine is starting containers for this replica, so that a reload of the node should wait.
+    /// Whether the engine is starting containers for this replica. If so, a reload of the node should wait.
     pub(super) fn is_launching(&self) -> bool {
         match self.phase {
             Phase::Launching => true,
@@ -165,7 +165,7 @@ impl State {
                 if is_later {
                     self.deadline = Some(new);
                 } else if self.keeper().is_none() {
-                    // It must not replace a later deadline that is waiting.
+                    // Do not overwrite a later deadline that is already queued.
                     return;
                 }
             }

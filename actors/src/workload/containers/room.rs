@@ -58,7 +58,7 @@ async fn try_to_free_resources(host: &Host, replica: &Replica, replaced: Option<
     host.sweep(Some(&replica.id.workload)).await?;
     let has_services = replica.state().project.is_some();
     if has_services && !replica.is_lasting() {
-        // Containers left from when the workload had no lease have the names that this replica needs.
+        // Remove the persistent containers from when the workload had no lease, because this replica needs their names.
         let lasting = ReplicaId::lasting(replica.id.workload.clone());
         if !host.engine.inspect(Selection::Replica(lasting.clone())).await?.is_empty() {
             host.engine.remove(lasting).await?;
@@ -69,7 +69,7 @@ async fn try_to_free_resources(host: &Host, replica: &Replica, replaced: Option<
         return Err(EngineError::unavailable("the original has not stopped yet"));
     }
     if has_services {
-        // Until then, `docker compose restart` would start the original along with its clone.
+        // Seal the adopted containers. Otherwise `docker compose restart` would start them alongside their clones.
         host.fence.seal(&replica.id.workload).await.map_err(EngineError::unavailable)?;
     }
     Ok(())

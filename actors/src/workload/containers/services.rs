@@ -7,11 +7,11 @@
 //! | from | transition | to |
 //! |---|---|---|
 //! | any | `resume`: a rediscovered replica gets its plan | `Resuming` |
-//! | `Resuming` | `accept_found_containers`: the engine has described them | `Steady`; in an overlap, `Settling` |
+//! | `Resuming` | `accept_found_containers`: the engine listed them | `Steady`, or `Settling` in an overlap |
 //! | any | `renew`: the replica switches to another version | `Replacing` |
-//! | `Replacing` | `finish_replacing`: no outdated container is left, and no new one is missing | `Settling` |
+//! | `Replacing` | `finish_replacing`: all outdated containers are gone, and all new ones exist | `Settling` |
 //! | `Settling` | `finish_settling`: each new service has shown whether it works | `Steady` |
-//! | any | `leave`: the originals are to be given back | `Leaving` |
+//! | any | `leave`: the adopted containers are being handed back to the user | `Leaving` |
 //!
 //! - `records`: the states of each container and each service
 //! - `observe`: processes the engine's list of containers, and finds those that must be removed
@@ -21,7 +21,7 @@
 //! - `foreign`: containers that someone else created for a service
 //! - `overlap`: services that start alongside their old containers. `switch` decides which containers get the
 //!   connections, and `announcing` updates the other services.
-//! - `notes`: the state that outlasts the worker and the replica
+//! - `notes`: the state that survives a restart of the worker or the replica
 //! - `steps`: chooses the next step
 //! - `standing`: what each service is waiting for, and the project's progress
 
@@ -69,23 +69,25 @@ pub(super) struct Services {
     /// The service that has the workload's port and health check.
     main: Option<String>,
     timing: Timing,
-    /// The ids of the adopted containers that the keeper has held.
+    /// The IDs of the originals (adopted containers) that the keeper supervises, including those that have stopped.
     originals: BTreeSet<String>,
-    /// The settings of each service at the takeover. A clone has its settings in a label, but an original does not.
+    /// The digest of each service's settings at the takeover. Containers that Postroad creates have this digest in a
+    /// label, but adopted containers do not.
     adopted: BTreeMap<String, String>,
-    /// The originals that earlier replicas or earlier workers replaced.
+    /// The IDs of the adopted containers that earlier replicas or earlier workers replaced.
     replaced: BTreeSet<String>,
-    /// The cgroup parent of the gate, if the containers outlast the replica.
+    /// The cgroup parent of the containers if they are persistent, and otherwise empty.
     lasting_gate: String,
-    /// The Compose project of its clones.
+    /// The Compose project name on the containers that Postroad created.
     project_name: Option<String>,
-    /// The containers as the engine last described them, except that an interrupted container counts as never started.
+    /// The containers as the engine last described them, except that a container whose run is in `interrupted` is shown
+    /// as never started.
     containers: Vec<Container>,
     /// Keyed by container ID.
     container_records: BTreeMap<String, ContainerRecord>,
     /// Keyed by service name.
     service_records: BTreeMap<String, ServiceRecord>,
-    /// The runs that did not exit on their own, by container ID.
+    /// The runs that were stopped by Postroad, a user or a shutdown, by container ID.
     interrupted: BTreeMap<String, String>,
     stopped: BTreeMap<String, Stopped>,
     /// When someone last removed a container of a stopped service.
@@ -130,11 +132,11 @@ enum Phase {
 /// The next action of the project's loop. The containers of one step are handled concurrently.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Step {
-    /// Tells the containers where the services are.
+    /// Updates the containers' name resolution with the current addresses of the services.
     Announce(Announcement),
     /// Stops containers, killing each after its timeout.
     Stop(Vec<(String, Duration)>),
-    /// Makes sure that an original has ended and cannot start, before a clone gets its data.
+    /// Ensures that an adopted container has exited and cannot restart, before its replacement uses its data.
     Seal(String),
     Remove(Vec<String>),
     Create(Part),
@@ -172,7 +174,7 @@ fn settings_in<'a>(all: &'a [Service], name: &str) -> Option<&'a str> {
 }
 
 impl Services {
-    /// `lasting_gate` is the cgroup parent of the keeper's gate, if the containers outlast the replica.
+    /// `lasting_gate` is the cgroup parent of the containers if they are persistent, and otherwise empty.
     pub(super) fn new(held: &HeldProject, lasting_gate: String) -> Self {
         Self {
             originals: held.originals.iter().cloned().collect_set(),
@@ -183,7 +185,8 @@ impl Services {
         }
     }
 
-    /// The pre-rollout command has its own timeout, so the services' timeout starts when it has finished.
+    /// Updates the timing settings. The services' start timeout is reset when the pre-rollout command finishes, because
+    /// that command has its own timeout.
     pub(super) const fn set_timing(&mut self, now: MonotonicTime, timing: Timing) {
         if self.timing.awaits_command && !timing.awaits_command {
             self.began = now;
@@ -191,7 +194,7 @@ impl Services {
         self.timing = timing;
     }
 
-    /// Starts a new replica. Its services are on trial, unless they were adopted while running.
+    /// Starts a new replica. Its services start their trial (canary period), unless they were adopted while running.
     pub(super) fn begin(&mut self, now: MonotonicTime, all: Vec<Service>, main: &str) {
         self.set_plan(now, all, main);
         for record in self.service_records.values_mut() {
@@ -208,7 +211,8 @@ impl Services {
 
     /// Switches to another version, and returns whether the main service is replaced.
     pub(super) fn renew(&mut self, now: MonotonicTime, all: Vec<Service>, main: &str) -> bool {
-        // A service whose old containers are standing by was healthy before their successors had a problem.
+        // Collect the services that were unhealthy before this update, whose faults are not blamed on it. A service
+        // with old containers on standby is excluded, because only its new containers have the problem.
         let has_problem =
             |service: &&Service| self.problem(service).is_some() && !self.has_old_containers(&service.name);
         let unwell = self.all.iter().filter(has_problem);
@@ -229,8 +233,8 @@ impl Services {
                 let is_exempt = unwell.contains(&service.name);
                 *record = ServiceRecord { is_on_trial: true, is_exempt, ..ServiceRecord::default() };
             } else if !was_renewing && !has_old_containers {
-                // An update that interrupts another update is also responsible for the services that the earlier update
-                // started.
+                // This service is unchanged, so it is not on trial. It stays on trial only if this update interrupts an
+                // earlier update that started it.
                 record.is_on_trial = false;
             }
         }
@@ -240,7 +244,7 @@ impl Services {
         self.service_records.get(main).is_none_or(|record| record.is_on_trial)
     }
 
-    /// Stops and removes the clones, so that the originals can be given back.
+    /// Requests that the clones be stopped and removed, so that the adopted containers can be handed back to the user.
     pub(super) fn leave(&mut self) {
         self.phase = Phase::Leaving;
         self.overlaps.clear();
@@ -262,14 +266,14 @@ impl Services {
         !self.has_run
     }
 
-    /// Whether an original runs, or may run again.
+    /// Whether any adopted container is running, or may run again.
     pub(super) fn has_original(&self) -> bool {
         let is_in_use =
             |container: &Container| may_run(container) || self.disposition(container) == Disposition::Desired;
         self.containers.iter().any(|container| self.is_original(container) && is_in_use(container))
     }
 
-    /// The ids of the originals that have stopped and may run again.
+    /// The IDs of the adopted containers that have stopped and may run again.
     pub(super) fn idle_originals(&self) -> Vec<String> {
         let mut idle = Vec::new();
         for container in &self.containers {
@@ -280,7 +284,7 @@ impl Services {
         idle
     }
 
-    /// The containers that make up the replica: those that are to stay, and those that have not stopped yet.
+    /// The containers that make up the replica: the desired containers, and any others that have not stopped yet.
     pub(super) fn present(&self) -> Vec<Container> {
         self.containers.iter().filter(|container| may_run(container) || self.is_desired(container)).cloned().collect()
     }
@@ -305,7 +309,8 @@ impl Services {
         !self.lasting_gate.is_empty()
     }
 
-    /// An original has no gate, so a late start could outlive a lease. Under a lease, a clone replaces it.
+    /// Whether the node may restart adopted containers. They do not mount the gate directory, so the engine could
+    /// execute a delayed start after a lease has expired. Under a lease, a stopped one is replaced by a clone instead.
     const fn may_start_originals(&self) -> bool {
         self.is_lasting() && !self.timing.has_lease
     }
@@ -351,8 +356,8 @@ impl Services {
         self.container_records.get(&container.id).map(|record| record.disposition).unwrap_or_default()
     }
 
-    /// Whether a container belongs to the current version. A container on standby does not, although it may still
-    /// return.
+    /// Whether a container belongs to the current version. An old container on standby does not, although a rollback
+    /// may make it current again.
     fn is_desired(&self, container: &Container) -> bool {
         self.disposition(container) == Disposition::Desired && !self.is_old_container(container)
     }

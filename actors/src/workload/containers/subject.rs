@@ -1,4 +1,5 @@
-//! Chooses what a new replica's keeper will hold: a running original, new containers, or a project that may have both.
+//! Chooses what a new replica's keeper will supervise: running adopted containers, new containers, or a project that
+//! may have both.
 
 use postroad_cluster::workload::container::original::OriginalOrder;
 use postroad_core::collect::Collect;
@@ -20,7 +21,7 @@ use crate::ports::{
 
 pub(super) struct Choice {
     pub(super) subject: FenceSubject,
-    /// The original's containers, if the replica takes it over.
+    /// The adopted containers, if the replica takes them over.
     pub(super) taken: Vec<Container>,
 }
 
@@ -53,7 +54,8 @@ async fn try_to_choose(
         } else if let Some(engine) = host.engine.projects() {
             let notes = engine.read_notes(start.workload.clone()).await?;
             let is_recorded = |id: &String| view.original.containers.iter().any(|container| container.id == *id);
-            // An original does not have the limits or secret files that different terms would require.
+            // Reuse the adopted containers only if the keeper's settings are unchanged, because they cannot be given
+            // different limits or secret files.
             if !notes.adopted.is_empty()
                 && notes.terms == terms(&start.program)
                 && notes.originals.iter().all(is_recorded)
@@ -64,7 +66,8 @@ async fn try_to_choose(
     }
     let originals: Vec<FirstProcess> = taken.iter().filter_map(first_process).collect();
     if originals.is_empty() {
-        // No original is running. The replica gets new containers, unless it restarts those of the previous replica.
+        // None of the adopted containers is running. The replica gets new containers, unless it restarts the adopted
+        // containers that the previous replica ran.
         taken.clear();
         replica.change(|state| state.is_original = earlier.is_some());
     } else if services.is_none() {

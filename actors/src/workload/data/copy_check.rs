@@ -16,10 +16,11 @@ use crate::{
     workload::replicas::{describe_error, desired_data},
 };
 
-/// The time between two checks. Each reads the record and the top of each root, and asks the engine for each volume.
+/// The time between two checks. Each reads the data record and the top level of each volume or directory, and queries
+/// the engine for each volume.
 const INTERVAL: Duration = Duration::from_secs(45);
 
-/// Checks the copy of this host for as long as the custodian runs.
+/// Checks this host's copy periodically, for as long as the custodian runs.
 pub(super) async fn repeat(runner: JobRunner, custodian: Handle<Custodian>) {
     loop {
         sleep(&*runner.workloads.node.clock, INTERVAL).await;
@@ -50,7 +51,7 @@ async fn check(runner: &JobRunner, custodian: &Handle<Custodian>) {
     }
 }
 
-/// The copy that this host has recorded as a standby.
+/// The generation of the copy in this host's data record, if the host is a standby.
 fn standby_copy(runner: &JobRunner) -> Option<Generation> {
     let record = runner.custody.state().standing.record?;
     if record.role != DataRole::Standby {

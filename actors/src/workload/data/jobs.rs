@@ -34,8 +34,8 @@ use crate::{
 /// How long each attempt at a move waits for one-off commands to finish. Stopping the replica would abort them.
 const ONE_OFFS_WAIT: Duration = Duration::from_mins(1);
 
-/// A move of more data than this starts with a regular copy. The standby applies all changes since its last copy while
-/// the replica is stopped, and it writes about this much per second.
+/// A move of more data than this starts with a regular copy, to shorten the downtime. The standby applies all changes
+/// since its last copy while the replica is stopped, and it writes about this much per second.
 const COPIED_BEFORE_MOVE_BYTES: u64 = 256 << 20;
 
 /// The context for jobs on one workload's data.
@@ -75,7 +75,7 @@ impl JobRunner {
     pub(in crate::workload) async fn lock_site(&self) -> MappedMutexGuard<'_, Site> {
         let new_site = || Site::new(self.host.threads(), self.workloads.node.clock.clone());
         let mut site = MutexGuard::map(self.custody.site.lock().await, |site| site.get_or_insert_with(new_site));
-        // Only a cluster of format level 4 has this view.
+        // The archivist's view exists only from format level 4.
         let ages = self.workloads.archivist_view(&self.workload).map(|view| view.earlier_ages);
         site.set_keeping(Keeping {
             tells_counter: ages.is_some(),
@@ -85,8 +85,8 @@ impl JobRunner {
         site
     }
 
-    /// Reads what can be restored from this host, for its reports and its gate. On failure, they keep the previous
-    /// values. The archivist hits the same failure and reports it.
+    /// Reads which copies can be restored from this host, for use in its reports and its pre-start check. On failure,
+    /// the previous values are kept. The archivist hits the same failure and reports it.
     pub(in crate::workload) async fn read_kept(&self, site: &mut Site) {
         let Ok(own) = self.open_record().await else { return };
         let Ok(kept) = site.kept(&own.files).await else { return };
@@ -102,7 +102,8 @@ impl JobRunner {
         }
     }
 
-    /// The held copies that a promotion would drop now, or `None` if the disk cannot be measured.
+    /// The copies on hold that would be dropped if this standby were promoted now. `None` if the disk cannot be
+    /// measured.
     pub(super) async fn find_dropped_by_promotion(&self, costs: &[CompletionCost]) -> Option<Vec<WallTime>> {
         if costs.is_empty() {
             return Some(Vec::new());
@@ -164,8 +165,9 @@ impl JobRunner {
         };
         let ending = match transfer.for_move {
             Some(id) => {
-                // Wait before the copy starts. A standby that restarts is not noticed immediately on an idle stream,
-                // and the replica would then be stopped for a copy that cannot finish.
+                // Wait for one-off commands before opening the stream. If the standby restarted while the stream was
+                // idle, that would not be noticed immediately, and the replica would be stopped for a copy that cannot
+                // finish.
                 wait_for_one_offs(writers, custodian).await.map_err(Error::Failed)?;
                 self.send_copy_before_move(site, view, transfer, writers).await;
                 let stopped = stop_for_move(writers.clone(), rest_allowed, custodian.clone());
@@ -292,7 +294,8 @@ impl JobRunner {
         self.host.open(desired_data(&self.workload, view, purpose)).await
     }
 
-    /// Opens the host's record without the roots. That works even while the container engine is down.
+    /// Opens only the host's data record, without the volumes and directories. That works even while the container
+    /// engine is down.
     pub(in crate::workload) async fn open_record(&self) -> Result<OpenData, Error> {
         let wanted = DataRequest {
             workload: self.workload.clone(),
@@ -324,8 +327,8 @@ impl JobRunner {
     }
 }
 
-/// Requests that the replica stop, and completes when nothing is running on the data. The copier awaits this after it
-/// has sent what it can while the replica runs.
+/// Requests that the replica stop, and completes when all processes that use the data have exited. The copier awaits
+/// this after it has sent what it can while the replica runs.
 async fn stop_for_move(
     writers: Writers,
     rest_allowed: oneshot::Receiver<()>,
@@ -377,7 +380,7 @@ fn to_recorded(record: &Record) -> Recorded {
     Recorded { added: Version(record.workload), term: record.term, role, copy }
 }
 
-/// The custodian fills in when it first saw the copy.
+/// Converts the copier's result. The custodian later fills in the time at which it first saw the copy.
 fn to_known_copy(copy: &Finished) -> KnownCopy {
     let report = CopyReport {
         generation: Generation { term: copy.generation.term, counter: copy.generation.counter },

@@ -1,4 +1,5 @@
-//! Measures the disk space that a promotion or a restore would need, so that the operator learns of a shortage first.
+//! Measures the disk space that a promotion or a restore would need, so that the operator learns of a shortage in
+//! advance.
 
 use std::{mem, time::Duration};
 
@@ -10,13 +11,15 @@ use crate::ports::{
     sleep,
 };
 
-/// The time between two checks of a standby with a held copy. A promotion can follow the loss of the owner this soon.
+/// The time between two checks on a standby that has a copy on hold. It is short because a promotion can happen this
+/// soon after the owner is lost.
 const PROMOTION_INTERVAL: Duration = Duration::from_secs(10);
 
-/// The time between two checks of the host of the data. Each asks the engine for every volume.
+/// The time between two checks on the host that owns the data. Each check queries the engine for every volume.
 const RESTORE_INTERVAL: Duration = Duration::from_secs(30);
 
-/// The free space changes also while no copy arrives, as after the loss of the owner.
+/// Periodically checks which copies a promotion would drop. This needs a timer, because the free space can change even
+/// when copies have stopped arriving, for example after the owner is lost.
 pub(super) async fn repeat_for_promotion(runner: JobRunner) {
     loop {
         sleep(&*runner.workloads.node.clock, PROMOTION_INTERVAL).await;
@@ -41,7 +44,7 @@ pub(super) async fn repeat_for_restore(runner: JobRunner) {
             runner.custody.state().restore_space = None;
             continue;
         }
-        // A backup or a restore uses the space only temporarily.
+        // Skip the measurement during a backup or a restore, because those use disk space only temporarily.
         if view.errand.is_some() {
             continue;
         }

@@ -31,7 +31,7 @@ type Keeper = Arc<dyn ReplicaHandle>;
 /// A one-off command may write the data, regardless of its purpose.
 const ALL_PURPOSES: [Purpose; 3] = [Purpose::Run, Purpose::BeforeRollout, Purpose::Found];
 
-/// How long a copy waits for the takeover of an original, and how often it polls.
+/// How long a copy waits for the node to take over adopted containers, and how often it polls.
 const TAKEOVER_WAIT: Duration = Duration::from_secs(30);
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
@@ -44,7 +44,7 @@ struct Shared {
     workload: Name,
     custody: Arc<Custody>,
     freeze: Mutex<Option<Freeze>>,
-    /// Whether the job keeps the gate closed.
+    /// Whether this job is blocking new starts, by keeping the data gate (see `replicas::gate`) closed.
     is_holding_gate: AtomicBool,
 }
 
@@ -52,7 +52,7 @@ struct Shared {
 #[derive(Clone)]
 struct Freeze {
     keepers: Vec<Keeper>,
-    /// How many starts had passed the gate when the freeze started.
+    /// The total number of starts that had been permitted when the freeze began.
     starts_before: u64,
 }
 
@@ -67,7 +67,7 @@ impl Writers {
         }))
     }
 
-    /// Waits until every writer has a keeper. An adopted original has none until the node has taken it over.
+    /// Waits until every writer has a keeper. Adopted containers have no keeper until the node has taken them over.
     pub(in crate::workload) async fn wait_for_keepers(&self) -> Result<(), WritersError> {
         let node = &self.0.workloads.node;
         let deadline = node.now().saturating_add(TAKEOVER_WAIT);
@@ -84,7 +84,7 @@ impl Writers {
         }
     }
 
-    /// Closes the gate, and waits until no writer is left.
+    /// Closes the gate, which blocks new starts, and waits until all writers have exited.
     ///
     /// The gate stays closed until the job has finished, even if the move is aborted earlier. Otherwise the standby
     /// could get a copy that was read while a process was writing.
@@ -94,7 +94,7 @@ impl Writers {
         for keeper in self.0.keepers()? {
             keeper.ended().await;
         }
-        // An original without a keeper may have appeared meanwhile.
+        // Check again, because adopted containers without a keeper may have appeared in the meantime.
         self.0.keepers()?;
         Ok(())
     }
@@ -155,7 +155,7 @@ impl Shared {
         self.workloads.replicas.one_offs(&self.workload, &ALL_PURPOSES)
     }
 
-    /// The *original* is the container or the project that the workload has adopted on this host.
+    /// Whether the containers that the workload adopted on this host may be writing without a keeper.
     fn may_original_write_without_keeper(&self) -> bool {
         let Some(snapshot) = self.workloads.node.snapshot() else { return false };
         let Some(original) = snapshot.content.workloads.originals.get(&self.workload) else { return false };
@@ -180,7 +180,8 @@ impl Shared {
         result
     }
 
-    /// Tells the rest of the node how long the workload may be frozen. Returns how many starts have passed the gate.
+    /// Tells the rest of the node how long the workload may be frozen. Returns the total number of starts permitted so
+    /// far.
     fn announce_pause(&self, at_most: Duration) -> Result<u64, WritersError> {
         let paused_until = self.workloads.node.now().saturating_add(at_most);
         let mut state = self.custody.state();
@@ -235,7 +236,7 @@ impl Shared {
         Ok(self.custody.state().passed != freeze.starts_before)
     }
 
-    /// Waits until each start that has passed the gate has its keeper, or has failed.
+    /// Waits until each start that was already permitted has its keeper, or has failed.
     async fn wait_for_starts(&self) {
         loop {
             let changed = self.custody.changed.notified();
@@ -269,7 +270,7 @@ impl Drop for Shared {
     }
 }
 
-/// Checks without blocking.
+/// Whether the keeper has ended. Does not block.
 fn has_ended(keeper: &Keeper) -> bool {
     let mut context = Context::from_waker(Waker::noop());
     let mut ended = keeper.ended();

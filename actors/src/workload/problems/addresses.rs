@@ -1,5 +1,5 @@
-//! Detects outages that a workload's state does not show: its only host is gone, no node is left to serve its URL, or
-//! an address keeps failing for its clients.
+//! Detects outages that a workload's state does not show: its only host is gone, all nodes that serve its URL are down,
+//! or an address keeps failing for its clients.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -73,7 +73,7 @@ pub(in crate::workload) fn find(
     }
 }
 
-/// Whether the node serves the address that it reports, because a compromised node could report any address.
+/// Whether the node really serves the address that it reports. A compromised node could report any address.
 fn serves(state: &ClusterState, node: NodeId, failing: &FailingAddress) -> bool {
     let consumers = if failing.is_link {
         state.links.values().find(|link| link.name == failing.name).map(|link| &link.spec.consumers)
@@ -107,7 +107,8 @@ fn lost_host(
     collector.add(input.silence(node, Severity::Failing, "WORKLOAD_DOWN"), format!("workload {name}"), message, hint);
 }
 
-/// A URL whose nodes are all down, and the last of them to fail. The clients of a TCP port are lost with their host.
+/// A URL whose nodes are all down, and the last of them to fail. TCP ports are ignored, because their clients run on
+/// the same host and fail with it.
 fn unserved_url<'a>(
     workload: &'a WorkloadStatus,
     record: &WorkloadRecord,

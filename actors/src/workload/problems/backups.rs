@@ -1,4 +1,4 @@
-//! Detects problems with backups, held copies and interrupted restores.
+//! Detects problems with backups, copies on hold and interrupted restores.
 
 use std::time::Duration;
 
@@ -84,8 +84,8 @@ fn stale(backup: &BackupStatus, workload: Option<&Name>) -> Option<Finding> {
     Some((persistent(Severity::AtRisk, "BACKUP_STALE"), message, hint))
 }
 
-/// Reports a copy that is held after a mass deletion. It picks the oldest, because a later copy may be missing the data
-/// from the first deletion.
+/// Reports a copy that was put on hold after a mass deletion. It picks the oldest, because a later copy may be missing
+/// the data from the first deletion.
 fn deleted_data(workload: &WorkloadStatus) -> Option<Finding> {
     let name = &workload.name;
     let copy = workload.kept_copies.iter().rfind(|copy| copy.kind == MomentKind::BeforeDeletion)?;
@@ -112,7 +112,8 @@ fn held_backup(workload: &WorkloadStatus) -> Option<Finding> {
     Some((kind, held.summary(&workload.name), held.remedy(&workload.name)))
 }
 
-/// Reports the stray links in a backup. If there is a standby, each copy already reports them under the same code.
+/// Reports symlinks in a backup that point outside the data. This is skipped if there is a standby, because each copy
+/// already reports them under the same code.
 fn stray_links(workload: &WorkloadStatus) -> Option<Finding> {
     let links = &workload.backup.as_ref()?.stray_links;
     if links.is_empty() || workload.data.is_some() {

@@ -18,7 +18,8 @@ use crate::{
     ports::{links::PeerStream, sleep},
 };
 
-/// How long a stream waits for the custodian, which may have to store the view, apply a journal and check its copy.
+/// How long a stream waits for the custodian, which may first have to persist the latest snapshot, apply a journal and
+/// verify its copy.
 const ACCEPT_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// How long the owner has to read the last response. Dropping the stream earlier could lose that response.
@@ -51,7 +52,7 @@ impl Replicas {
             biased;
             returned = &mut returned => returned,
             () = sleep(&*self.node.clock, ACCEPT_TIMEOUT) => {
-                // If a newer stream had replaced this one, the wait would already have ended.
+                // The waiting stream must be ours. A newer stream would have dropped our sender and ended the wait.
                 let waiting = custody.state().arrival.take();
                 if let Some(Arrival { stream, back }) = waiting {
                     let _ = back.send((stream, Some(not_ready(&custody))));

@@ -11,7 +11,7 @@ use postroad_core::{
 use postroad_store::{KeyWrite, NodeStore, StoreError, Table};
 use serde::{Deserialize, Serialize};
 
-/// The key prefixes of the newest record, and of the record for the replica in a deployment's other slot.
+/// The key prefixes of the newest replica's record, and of the previous replica's record during an update.
 const NEWEST: &str = "asked";
 const FORMER: &str = "former";
 

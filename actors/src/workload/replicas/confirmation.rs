@@ -1,8 +1,8 @@
 //! Confirms that a project still works after an update has stopped its old containers.
 //!
-//! The trial cannot show this. A proxy in the project may keep its connections to the old containers, and those may
-//! break something when they stop. The revision is therefore not proven until the health check has passed without
-//! them, and the leader has had time to judge the responses.
+//! The trial (canary period) cannot show this, because the old containers are still running then. A proxy in the
+//! project may keep its connections to them, and stopping them may break something. The revision is therefore not
+//! proven until the health check has passed without them, and the leader has had time to evaluate the responses.
 
 use std::time::Duration;
 
@@ -38,7 +38,7 @@ pub(super) struct Observation {
 }
 
 impl Confirmation {
-    /// A rollback has no trial, and is not confirmed either.
+    /// The initial state after an update. A rollback has no trial, and needs no confirmation either.
     pub(super) const fn for_update(is_on_trial: bool) -> Self {
         if is_on_trial { Self::Due } else { Self::Done }
     }

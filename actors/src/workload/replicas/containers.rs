@@ -52,7 +52,7 @@ impl Replicas {
     ) -> Result<ContainerSetup, String> {
         let definition = secrets::definition(&self.node, program).map_err(|error| error.to_string())?;
         let original = view.originals.get(workload).cloned();
-        // Only a definition has networks.
+        // Only a workload with a stored definition has its own networks, so other workloads need no neighbors.
         let programs = view
             .preparations
             .values()
@@ -114,7 +114,7 @@ impl Replicas {
         }
     }
 
-    /// Stops the replicas that are not the workload's original, and returns whether there are any.
+    /// Stops the replicas that do not run the workload's adopted containers, and returns whether there are any.
     pub(in crate::workload) fn stop_clones(&self, workload: &Name) -> bool {
         let mut clones = self.both(workload);
         clones.retain(|replica| replica.handle.containers().is_none_or(|containers| !containers.is_original()));
@@ -137,8 +137,10 @@ impl Replicas {
     }
 }
 
-/// The images of a workload that a peer may fetch. A host that pins an image chooses its digest, and may have copied
-/// the digest from another workload. A digest that has a different name in another workload is therefore served only to
+/// The images of a workload that a peer may fetch.
+///
+/// The host that pins an image chooses its digest, so a compromised host could pin the digest of another workload's
+/// image in order to download it. A digest that has a different name in another workload is therefore served only to
 /// hosts that did not pin it.
 fn images_for(all: &BTreeMap<Name, PreparationView>, workload: &Name, peer: NodeId) -> Option<Vec<PinnedImage>> {
     let own = all.get(workload)?;
@@ -152,7 +154,7 @@ fn images_for(all: &BTreeMap<Name, PreparationView>, workload: &Name, peer: Node
             .filter(|containers| containers.pinned_on != Some(peer))
             .any(|containers| containers.images.values().any(|pinned| pinned == image))
     };
-    // A node without revisions runs no replica. It has the images because it pinned them itself.
+    // If this node has no revisions, it runs no replica and has the images only because it pinned them itself.
     let is_allowed =
         |image: &&PinnedImage| own.revisions.is_empty() || !is_borrowed(image) || is_pinned_by_another(image);
     Some(own.images.iter().filter(is_allowed).cloned().collect())

@@ -1,4 +1,5 @@
-//! The per-workload data state that the gate, the custodian, the archivist and their jobs share on this host.
+//! The per-workload state of the data on this host. It is shared by the gate (the check before each start), the
+//! custodian (the replication agent), the archivist (the backup agent) and their jobs.
 
 use std::sync::{Arc, Mutex, MutexGuard};
 
@@ -35,28 +36,31 @@ pub(crate) struct Custody {
 pub(crate) struct CustodyState {
     /// The custodian's last published state of the data.
     pub(crate) standing: Standing,
-    /// Whether the custody was created for image backups, on a host that had no data record.
+    /// Whether this state was created only to back up images, on a host that had no data record.
     pub(super) began_with_images: bool,
     /// The result of the latest check of the roots before a start.
     pub(super) root_check: RootCheck,
-    /// A standby's copy whose files are gone, although the record may still name it.
+    /// A copy on this standby whose files are gone, although the data record may still list it.
     pub(crate) missing_copy: Option<Generation>,
     /// Why this standby could not start the program.
     pub(crate) start_obstacle: Option<String>,
     /// What can be restored from this host, and whether its files are half restored.
     pub(crate) kept: Kept,
-    /// The held copies that this standby could not complete if it became the owner now.
+    /// The earlier copies on hold that this standby would drop if it became the owner now, for lack of disk space to
+    /// complete them.
     pub(crate) dropped_by_promotion: Vec<WallTime>,
     /// The space in which this host could stage a restore.
     pub(crate) restore_space: Option<RestoreSpace>,
-    /// The archivist's last published state.
+    /// The archivist's last published report on its backup or restore task.
     pub(crate) errand: Option<ErrandReport>,
     pub(crate) archivist_error: Option<String>,
     /// The symlinks that point outside the data, as found by the last copy from this host.
     pub(crate) stray_links: Vec<StrayLink>,
-    /// The number of outstanding passes. While there are any, a freeze is rejected and a move waits.
+    /// The number of starts in progress that hold a pass from the gate. While there are any, a freeze is rejected and a
+    /// move waits.
     pub(crate) passing: usize,
-    /// The total number of passes issued. A copy is invalid if this increases during its freeze.
+    /// The total number of passes issued. A copy is invalid if this increases during its freeze, because a process may
+    /// then have started without being frozen.
     pub(crate) passed: u64,
     /// The number of moves that are reading their last copy, plus restores that are writing. The gate stays closed
     /// while this is nonzero.

@@ -1,7 +1,8 @@
 //! Tracks the deadlines of a workload's keepers, and shortens them.
 //!
-//! The node raises its `until` for a keeper before it sends an extension, and lowers it only when the keeper responds.
-//! The lowered value may miss a renewal, but the voters' promises cover that renewal anyway.
+//! The node tracks an upper bound (`until`) on each keeper's deadline. It raises the bound before it sends an
+//! extension, and lowers it only when the keeper responds. The lowered bound may miss a lease renewal, which is safe
+//! because the voters have promised that time to this node anyway.
 
 use postroad_cluster::{
     id::Name,
@@ -17,7 +18,8 @@ use super::Replicas;
 use crate::ports::replica::ReplicaHandle;
 
 impl Replicas {
-    /// Revokes the distant deadlines that the workload's keepers received before `now`.
+    /// Asks the workload's keepers to shorten any deadline that is far in the future, and that they received before
+    /// `now`.
     pub(in crate::workload) fn shorten_deadlines(&self, workload: &Name, now: MonotonicTime) {
         for replica in lock(&self.running).both_mut(workload) {
             shorten(&*replica.handle, &mut replica.until, now);
@@ -29,8 +31,8 @@ impl Replicas {
 
     /// The latest time until which a replica or one-off of the workload may run here.
     pub(in crate::workload) fn latest_deadline(&self, workload: &Name) -> MonotonicTime {
-        // The replicas are read first, because no one-off with a distant deadline is added once their deadlines are
-        // near.
+        // Read the replicas first. Once their deadlines are short, a one-off with a distant deadline can no longer be
+        // added, so the second read cannot miss one.
         let of_replicas = lock(&self.running).both(workload).map(|replica| replica.until).max();
         let of_one_offs = lock(&self.one_offs).latest_deadline(workload);
         of_replicas.max(of_one_offs).unwrap_or(MonotonicTime::ZERO)

@@ -39,7 +39,7 @@ impl Replicas {
         }
         let timeout = sleep(&*self.node.clock, replica.drain);
         let replica = replica.clone();
-        // The task belongs to no actor, because a replica that gets no more connections must stop even if an actor
+        // Spawn a detached task, because the replica no longer gets connections and must stop even if an actor
         // restarts.
         tokio::spawn(async move {
             tokio::select! {

@@ -1,5 +1,6 @@
-//! The gate gives permission to start anything that may write a workload's data: a replica, a one-off command, or an
-//! original that is given back. It is unrelated to the directory of the same name that containers mount.
+//! The *gate* is the check that must pass before this host starts anything that may write a workload's data: a replica,
+//! a one-off command, or adopted containers that are handed back to the user. It is unrelated to the gate directory
+//! that containers mount.
 //!
 //! The state of the gate is not stored. Each request derives it from the newest snapshot and the workload's
 //! [`Custody`], and the first row that applies decides:
@@ -7,15 +8,15 @@
 //! | state | when | it ends when |
 //! |---|---|---|
 //! | `Barred` | The custodian has not read this host's record of the data. | the custodian has read it |
-//! | `Barred` | Another host owns the data, or the owner is in doubt or changing. | log and record name this host |
+//! | `Barred` | Another host owns the data, or the owner is in doubt or changing. | log and record say it is ours |
 //! | `Barred` | The data is missing or was replaced. | a check of the roots passes |
-//! | `Barred` | A restore has written only a part of the files. | it is finished or undone |
+//! | `Barred` | A restore has written only some of the files. | the restore is finished or undone |
 //! | `Held` | A move is reading its last copy, or a restore writes. | that job ends, even if it was aborted earlier |
-//! | `Open` | Otherwise, and always for a workload without a custody. | |
+//! | `Open` | Otherwise, and always for a workload that has no [`Custody`]. | |
 //!
-//! An open gate issues a [`Pass`]. A copy can freeze, and a move can wait for, only the processes that the node has
-//! registered. The pass represents a process until it is registered, so that neither misses a process that is just
-//! starting.
+//! An open gate issues a [`Pass`]. A copy freezes only the processes that the node has registered, and a move waits
+//! only for those. The pass stands in for a process until it is registered, so that copies and moves do not miss a
+//! process that is just starting.
 
 use std::sync::Arc;
 
@@ -65,8 +66,8 @@ impl GateState {
     }
 }
 
-/// Permission to start a replica, a one-off command or an original. Hold it until the process is registered among the
-/// node's replicas or one-offs, or until the original has been given back.
+/// Permission to start a replica, a one-off command or adopted containers. Keep it until the process is registered
+/// among the node's replicas or one-offs, or until the adopted containers have been handed back to the user.
 pub(crate) struct Pass {
     /// The custody that counts this pass, if the workload has one.
     custody: Option<Arc<Custody>>,
@@ -101,8 +102,8 @@ impl Replicas {
         self.runner.as_ref()?.data()
     }
 
-    /// The custody of a workload's data. A workload has one if this host had a record of the data when the node
-    /// started, or from the first snapshot in which the data has an owner, backups or a restore.
+    /// The shared state of a workload's data. It exists if this host had a record of the data when the node started,
+    /// and is otherwise created at the first snapshot in which the data has an owner, backups or a restore.
     pub(in crate::workload) fn custody(&self, workload: &Name) -> Option<Arc<Custody>> {
         let accepted = self.node.snapshot();
         let view = accepted.as_ref().map(|accepted| &accepted.content.workloads);
@@ -127,8 +128,8 @@ impl Replicas {
         let Some(accepted) = self.node.snapshot() else { return GateState::Open };
         let view = &accepted.content.workloads;
         let Some(added) = added(view, workload) else { return GateState::Open };
-        // A host that only backs up images, or did so, has no data to guard. Its backup problems must not block a
-        // start.
+        // If this host backs up only the workload's images, or did so earlier, there is no data to protect. Backup
+        // problems must not block a start in that case.
         let has_only_images =
             view.archivists.get(workload).map_or(state.began_with_images, ArchivistView::has_only_images);
         if has_only_images && !view.data.contains_key(workload) {
@@ -137,16 +138,16 @@ impl Replicas {
         GateState::decide(state, roots, self.node.me, added, view.data.get(workload))
     }
 
-    /// Whether the gate would refuse a pass even if the roots passed their next check. In that case, the node attempts
-    /// no start, and stops no replica to make way for a successor.
+    /// Whether the gate would reject a start even if the data's volumes and directories passed their next check. If so,
+    /// the node neither attempts a start nor stops a replica to make way for a successor.
     pub(in crate::workload) fn is_barred(&self, workload: &Name) -> bool {
         let Some(custody) = self.custody(workload) else { return false };
         let state = custody.state();
         self.gate_state(workload, &state, RootCheck::Passed) != GateState::Open
     }
 
-    /// Checks that the roots still match the recorded ones, and keeps the result for the next [`Replicas::pass`]. A
-    /// failure is reported to the custodian.
+    /// Checks that the roots (the data's volumes and directories) still match the recorded ones, and keeps the result
+    /// for the next [`Replicas::pass`]. A failure is reported to the custodian.
     pub(in crate::workload) async fn check_roots(&self, workload: &Name) {
         let view = self.node.snapshot().and_then(|known| known.content.workloads.data.get(workload).cloned());
         let (Some(view), Some(host), Some(custody)) = (view, self.data(), self.custody(workload)) else { return };
@@ -193,7 +194,7 @@ impl Replicas {
         self.custody(workload).is_some_and(|custody| custody.state().paused_until > since)
     }
 
-    /// Completes when no copy keeps the workload frozen.
+    /// Completes when the workload is not frozen for a copy.
     pub(in crate::workload) async fn thawed(&self, workload: &Name) {
         let Some(custody) = self.custody(workload) else { return };
         loop {

@@ -36,7 +36,8 @@ pub(in crate::workload) struct Notes {
 #[serde(default)]
 struct ReplicaNotes {
     epoch: Epoch,
-    /// During a rollout, the node's snapshot has only the program, the check and the port of the next revision.
+    /// These are passed on because, during a rollout, the node's snapshot has the program, the check and the port of
+    /// only the next revision.
     program: ProgramSpec,
     check: Option<CheckPlan>,
     port: Option<u16>,
@@ -61,7 +62,8 @@ impl ReplicaNotes {
             avoids_loopback: replica.avoids_loopback,
             unserved_address: replica.unserved_address,
             serves: replica.serves,
-            // The checker's verdict is applied to the replica only after its output has been read.
+            // Also consult the checker, because its decision to stop the replica is applied only after the replica's
+            // output has been read.
             is_ending: replica.is_ending || progress.as_ref().is_some_and(|progress| progress.stage == Stage::Ending),
             remedy: replica.remedy,
             reloaded: replica.reloaded,
@@ -118,7 +120,7 @@ impl Replicas {
         for replica in notes.replicas {
             self.update(workload, replica.epoch, |found| replica.apply(found));
         }
-        // The order may not have reached the keeper, and repeating it is harmless.
+        // The previous worker's stop order may not have reached the keeper, and repeating it is harmless.
         if let Some(replica) = self.get(workload).filter(|replica| replica.is_ending) {
             replica.handle.order(Order::Stop);
         }

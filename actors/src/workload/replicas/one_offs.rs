@@ -1,7 +1,8 @@
 //! Tracks the one-off commands on this node, and binds them to its replicas.
 //!
-//! A one-off is bound to a replica that has a lease, or to the project whose networks it uses. Its keeper then gets the
-//! same deadlines, and a lease is released only when both have ended. Any other one-off needs only a placement.
+//! A one-off is bound to a replica if the replica has a lease, or is a project whose networks the one-off uses. The
+//! one-off's keeper then gets the same deadlines as the replica, and the lease is released only when both have ended.
+//! Any other one-off only requires that the workload is placed on this node.
 
 use std::{
     collections::BTreeMap,
@@ -64,7 +65,7 @@ pub(super) struct TrackedOneOff {
     workload: Name,
     purpose: Purpose,
     beside: Option<Epoch>,
-    /// The latest deadline that its keeper may have. A one-off that is bound to no replica has no such limit.
+    /// An upper bound on its keeper's deadline. `NEVER` if the one-off is not bound to a replica.
     pub(super) until: MonotonicTime,
     is_aborted: Arc<AtomicBool>,
     pub(super) keeper: Arc<dyn ReplicaHandle>,
@@ -74,8 +75,8 @@ pub(super) struct OneOffs {
     kept: Vec<TrackedOneOff>,
     /// The last deadline sent to the keeper of each workload's replica.
     deadlines: BTreeMap<Name, Deadline>,
-    /// The counter for one-off numbers. It starts from the current time, so that no number matches a container that an
-    /// earlier worker left on the engine.
+    /// The counter for one-off numbers. It starts from the current time, so that a new number cannot collide with a
+    /// container that an earlier worker left on the engine.
     count: u64,
 }
 
@@ -175,7 +176,8 @@ impl Replicas {
             until = until.max(latest.until);
             opened.keeper.order(Order::Extend(*latest));
         }
-        // The node may have confirmed a new lease in the meantime, without knowing about this one-off.
+        // The workload may have acquired a lease while this one-off was starting, and so was not registered yet. The
+        // one-off's distant deadline would then let it outlive the lease.
         let now = self.node.now();
         let needs_lease = beside.is_some() || purpose == Purpose::Run;
         let has_lease = self.get(workload).is_some_and(|replica| !is_distant(replica.until, now));

@@ -37,13 +37,14 @@ impl RunningReplica {
         self.project().is_some_and(ProjectHandle::is_serving_during_update)
     }
 
-    /// Whether its main service may get connections: by the checker's verdict, or because it overlaps.
+    /// Whether its main service may get connections, either because the checker considers it healthy or because it is
+    /// serving through a zero-downtime update.
     pub(super) fn takes_work(&self) -> bool {
         self.serves || self.is_serving_during_update()
     }
 
-    /// Restarts the replica's health checks. With `keeps_work`, which means that its main service is unaffected, it
-    /// keeps serving in the meantime.
+    /// Restarts the replica's health checks. If `keeps_work` is set, the main service is unaffected and keeps serving
+    /// in the meantime.
     fn begin_run(&mut self, keeps_work: bool) {
         self.serves = keeps_work;
         self.run = self.run.wrapping_add(1);
@@ -51,12 +52,12 @@ impl RunningReplica {
         self.health = None;
     }
 
-    /// Whether no check has passed yet since an update stopped its old containers.
+    /// Whether the replica still needs its first passing check since an update stopped its old containers.
     pub(in crate::workload) fn is_confirmation_due(&self) -> bool {
         self.confirmation == Confirmation::Due
     }
 
-    /// Whether it can be updated to this view in place.
+    /// Whether it can be updated in place to the desired version.
     pub(super) fn takes(&self, wanted: &ReplicaView) -> bool {
         wanted.renews(self.version) && self.project().is_some_and(|project| project.takes(&wanted.program))
     }
@@ -113,7 +114,8 @@ impl Replicas {
         let has_other_port = replica.port.zip(wanted.port).is_some_and(|(own, other)| own != other);
         let seconds = |seconds: u32| Duration::from_secs(seconds.into());
         OverlapRules {
-            // The previous release would mistake a service's old and new containers for a single version.
+            // Below format level 4, the node may be rolled back to a release that would mistake a service's old and new
+            // containers for a single version.
             is_allowed: self.node.snapshot().is_some_and(|accepted| accepted.content.level >= Level(4)),
             available: wanted.available_services.clone(),
             may_keep_main: replica.takes_work() && !has_other_port,
@@ -155,13 +157,13 @@ impl Replicas {
             }
             return false;
         }
-        // This holds the lock under which connections are counted, so the drain covers every connection that is still
-        // made.
+        // Connections are counted under this lock, so none can be opened unnoticed while the drain is set up.
         let mut running = lock(&self.running);
         let present = running.present.get_mut(workload).filter(|replica| replica.epoch == epoch && !replica.is_ending);
         let Some(present) = present else { return false };
         let quiet = self.quiet(&replica, drain);
-        // After a rollback, the old containers keep serving, although the checks of their successors have not passed.
+        // Use `takes_work` and not `serves`: after a rollback, the old containers keep serving even though the new
+        // containers failed their checks.
         let took_work = present.takes_work();
         match plan.and_then(|plan| project.renew(plan, rules, quiet).map_err(|error| error.message)) {
             Ok(replaces_main) => present.begin_run(took_work && !replaces_main),
@@ -231,8 +233,8 @@ impl Replicas {
         }
     }
 
-    /// Restarts a replica's trial. Its checks go through the main service, and have so far reached only the old
-    /// containers of a service behind it.
+    /// Restarts a replica's trial after a backend service has switched to new containers. The checks go through the
+    /// main service, and until now reached only the backend's old containers.
     pub(in crate::workload) fn restart_trial(&self, workload: &Name, epoch: Epoch) {
         self.update(workload, epoch, |replica| replica.begin_run(replica.serves));
         self.notify_checker(workload);

@@ -36,14 +36,15 @@ pub(crate) struct RunningReplica {
     /// The latest deadline that its keeper may have.
     pub(crate) until: MonotonicTime,
     pub(crate) program: Arc<ProgramSpec>,
-    /// The health check of its own version.
+    /// The health check of the version that this replica runs.
     pub(super) check: Option<CheckPlan>,
-    /// The port of its own version, in which the two slots of a deployment may differ. Below format level 4, that is
-    /// known only without a lease.
+    /// The port of the version that this replica runs, which may differ between a deployment's two replicas. Below
+    /// format level 4, it is known only for a replica without a lease.
     pub(super) port: Option<u16>,
-    /// The host port on which no other program may listen, according to its own version.
+    /// The host port that this replica's version reserves. Other programs must not listen on it.
     pub(crate) host_port: Option<u16>,
-    /// Whether connections to its containers use a source address other than 127.0.0.1, according to its own version.
+    /// Whether this replica's version requires that connections to its containers come from an address other than
+    /// 127.0.0.1.
     pub(super) avoids_loopback: bool,
     /// The links that this worker gave its containers.
     pub(super) links: Option<BTreeMap<Name, u16>>,
@@ -61,16 +62,17 @@ pub(crate) struct RunningReplica {
     pub(crate) is_abandoned: bool,
     /// The previous worker's check progress, kept until a checker resumes from it.
     pub(crate) progress: Option<Progress>,
-    /// The checker's verdict and its detailed results.
+    /// Whether the checker allows it to get connections, and the detailed check results.
     pub(crate) serves: bool,
     pub(crate) health: Option<ReplicaHealth>,
-    /// Whether a connection to its port may reach another program. If so, it gets no connections, regardless of the
-    /// verdict.
+    /// Whether a connection to its port may reach another program. If so, it gets no connections, even if it is
+    /// healthy.
     pub(crate) is_port_suspect: bool,
     /// Why it does not serve one of the workload's addresses during its trial. This keeps its revision from being
     /// proven.
     pub(crate) unserved_address: Option<String>,
-    /// Its revision is not proven until this is done.
+    /// The check that the project still works without its old containers. The revision is not proven until this is
+    /// done.
     pub(super) confirmation: Confirmation,
     /// Whether its latest check got a redirect.
     pub(crate) is_redirected: bool,
@@ -180,8 +182,8 @@ impl RunningReplica {
         Some(self.handle.containers()?.project()?.connect_to_container(id, port, self.avoids_loopback))
     }
 
-    /// Applies changes to its own version's settings, and returns the view for its checker. `findings` is `None` if no
-    /// successor could start.
+    /// Refreshes the settings of this replica's version from `view`, and returns the state that its checker needs.
+    /// `findings` is `None` if a successor cannot start.
     pub(super) fn refresh(
         &mut self,
         me: NodeId,

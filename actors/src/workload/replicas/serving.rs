@@ -19,12 +19,12 @@ use crate::ports::services::ProjectHandle;
 /// one reused connection would send all requests of a quiet site to the same container.
 const SCALED_REQUESTS_MAX: u32 = 4;
 
-/// Identifies the target of a connection. A reused connection gets a request only while this is unchanged.
+/// Identifies the target of a connection. A connection is reused only while its target is unchanged.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Serving {
-    /// A deployment's other slot has another epoch.
+    /// Distinguishes the two replicas of a deployment during an update.
     epoch: Epoch,
-    /// A project changes this without a new epoch.
+    /// Included because an in-place update of a project can change it without changing the epoch.
     avoids_loopback: bool,
     /// See [`ProjectHandle::generation`].
     generation: Option<u64>,

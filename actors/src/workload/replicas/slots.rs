@@ -1,4 +1,5 @@
-//! The table of running replicas. A workload has one replica on a node, and a deployment has a second during an update.
+//! The table of running replicas. A workload has at most one replica on a node, except that a deployment has a second
+//! replica during an update.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -3,8 +3,8 @@
 //! The *starter* of a workload is the actor that decides when a replica starts: the claimant if the workload needs a
 //! lease, and otherwise the placement.
 //!
-//! 1. [`Replicas::notify_starter`] tells the starter whether a start could succeed: the gate is not closed, and the
-//!    preparer has what the containers need.
+//! 1. [`Replicas::notify_starter`] tells the starter whether a start could succeed: the data gate (see `gate`) is open,
+//!    and the preparer has fetched what the containers need.
 //! 2. The starter chooses an epoch. [`Replicas::check_roots`] checks the data, and [`Replicas::write`] stores the
 //!    epoch.
 //! 3. A claimant then acquires the lease for that epoch.
@@ -40,7 +40,7 @@ impl Replicas {
         let has_data = self.custody(workload).is_some();
         let Some(replica) = wanted(view, workload) else { return };
         if !has_data && !replica.program.workload_kind().needs_preparation() {
-            // The starter of a process without data waits for nothing.
+            // A process without data needs no preparation, so its starter is not waiting for a notification.
             return;
         }
         let is_barred = self.is_barred(workload);
@@ -122,7 +122,8 @@ impl Replicas {
         }
 
         let mut running = RunningReplica::new(&self.node, workload, epoch, replica, self.node.wall(), handle);
-        // A strict replica may get connections before it has passed a check, and another program may have its port.
+        // A replica in strict mode may get connections before it has passed a health check. Block them until its port
+        // is verified, because another program may be listening there.
         running.is_port_suspect = running.host_port.is_some();
         running.until = deadline.until;
         lock(&self.usage).entry(workload.clone()).or_default().starts += 1;

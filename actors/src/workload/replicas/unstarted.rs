@@ -9,7 +9,7 @@ use postroad_cluster::workload::{
 
 use crate::ports::replica::{EndFuture, HostUsage, OutcomeFuture, ReplicaEnd, ReplicaHandle};
 
-/// Holds the reason.
+/// Contains the reason for the failure.
 #[derive(Debug)]
 pub(super) struct Unstarted(pub(super) String);
 

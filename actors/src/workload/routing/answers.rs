@@ -20,8 +20,8 @@ use postroad_core::{
 use postroad_runtime::locks::lock;
 use tokio::sync::Notify;
 
-/// The maximum number of trials in one report, at about 1 kB each. The worst are reported first, and once they have
-/// failed, the others fit.
+/// The maximum number of trials in one report, at about 1 kB each. Those with the highest error rates are reported
+/// first. Once they have failed, there is space for the others.
 const TRIALS_REPORTED_MAX: usize = 16;
 
 pub(in crate::workload) struct ResponseCounts {

@@ -53,7 +53,7 @@ pub struct AddressReport {
     pub is_checked: bool,
     /// Why it is offline.
     pub failure: Option<String>,
-    /// For a workload: whether a link still gets its requests.
+    /// Whether the address is moving from a link to this workload, and the link still gets its requests.
     pub is_moving: bool,
     /// Whether the program keeps failing the requests of this node's clients, which a check may not reveal.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
@@ -101,7 +101,8 @@ impl Routing {
         route::all(view).map(report).collect()
     }
 
-    /// Whether a workload gets the requests for an address that a link also has. Waits at most [`REACHED_WITHIN`].
+    /// Whether an address that is moving from a link to a workload has switched to the workload. Waits at most
+    /// [`REACHED_WITHIN`].
     #[doc(hidden)]
     pub async fn has_moved(self: &Arc<Self>, address: &CheckedAddress) -> bool {
         let decide = || {

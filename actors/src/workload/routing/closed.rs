@@ -35,7 +35,8 @@ impl Routing {
         closed.into_iter().map(|(workload, reason)| (workload, bounded(&reason))).collect_map()
     }
 
-    /// The workloads whose lease holder this node neither knows nor can look up, because that takes a quorum of voters.
+    /// The workloads whose lease holder is unknown to this node, and cannot be looked up because the node does not
+    /// reach a quorum of voters.
     fn unlocated(&self, snapshot: &NodeSnapshot, sessions: &Sessions) -> Vec<(Name, String)> {
         let mut found = Vec::new();
         let is_starting = self.node.now().duration_since(self.started) < SESSIONS_WAIT;

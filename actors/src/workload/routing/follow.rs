@@ -1,4 +1,4 @@
-//! Detects on a consumer that a replica has moved or is lost, and closes the connections that still lead there.
+//! Runs on consumers. Detects replicas that have moved or are lost, and closes the stale connections to them.
 
 use std::{sync::Arc, time::Duration};
 
@@ -18,20 +18,19 @@ use tokio::task::JoinSet;
 use super::Routing;
 use crate::{ports::sleep, routed_link::OwnLink, workload::spares};
 
-/// While no connection waits and the replica's node is unknown or lost, the voters are asked once in this many rounds.
-/// While connections wait, they are asked in every round.
+/// If the replica's node is unknown or unreachable and no connections are waiting, the voters are polled only once in
+/// this many rounds. If connections are waiting, the voters are polled in every round.
 const IDLE_POLLS: u32 = 4;
 
 /// The timeout for the voters' responses.
 const VOTERS_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// How long the first connection after an idle period tries the known holder before the voters are asked. Most
-/// connections have reached the holder by then, and a refused connection finds the voters' response at its next
-/// attempt.
+/// How long the first connection after an idle period tries the known lease holder before the voters are polled. Most
+/// connections succeed within this time. If one is refused, the voters have responded by the time it retries.
 const FIRST_POLL_AFTER: Duration = Duration::from_millis(50);
 
-/// Checks periodically where the workload's replicas run, while connections are open or waiting, or the holder of the
-/// lease is unknown or lost. Otherwise no timer runs.
+/// Polls the location of the workload's replicas. Polling runs only while connections are open or waiting, or the lease
+/// holder is unknown or unreachable.
 pub(super) async fn follow(routing: Arc<Routing>, own: LinkId) {
     let mut polls = 0_u32;
     let mut absences = Absences::default();
@@ -80,7 +79,8 @@ async fn rest(routing: &Routing, own: LinkId) -> bool {
     true
 }
 
-/// The link, if this node is its consumer. Containers make the node a consumer for as long as they have connections.
+/// The link, if this node is a consumer of it. The node also counts as a consumer while local containers have
+/// connections on the link.
 fn followed(routing: &Routing, own: LinkId) -> Option<OwnLink> {
     routing.links.own_link(own).filter(|link| routing.is_consumer(link) || is_used(routing, own))
 }
@@ -108,8 +108,8 @@ fn end_lost(routing: &Routing, own: &OwnLink, replicas: &TargetsView, absences: 
     }
 }
 
-/// Asks the voters which spares have been activated. While this node is in contact with a leader, its snapshot has that
-/// information.
+/// Asks the voters which spares have been activated. This is skipped while the leader is reachable and no spare is
+/// active, because the snapshot then lists all replicas.
 async fn follow_active_spares(routing: &Routing, workload: &Name) {
     let known = routing.places.stand_ins(workload);
     if known.is_empty() && spares::has_leader(&routing.node) {
@@ -128,7 +128,7 @@ fn spares_of(routing: &Routing, workload: &Name) -> Option<SparesView> {
 }
 
 impl Routing {
-    /// Forgets the activated spares that a leader has since placed or dismissed.
+    /// Forgets the activated spares that the leader has since made regular replicas or dismissed.
     pub(in crate::workload) fn follow_spares(&self, view: &WorkloadView) {
         self.places
             .retain_active_spares(|name, node| view.spares.get(name).is_some_and(|spares| spares.nodes.contains(node)));
@@ -136,7 +136,7 @@ impl Routing {
 }
 
 /// Asks the voters who holds the lease, if that is needed. When the holder has changed, this closes the connections to
-/// all other nodes, because there is no second replica and a lost node cannot close them itself.
+/// all other nodes. Only the holder runs a replica, and a dead node cannot close its own connections.
 async fn follow_holder(routing: &Routing, own: &OwnLink, asks_when_idle: bool) {
     let Some(lease) = lease(routing, &own.name) else { return };
     if (routing.places.get(own.id).waiting > 0 || asks_when_idle && is_lost(routing, own.id))

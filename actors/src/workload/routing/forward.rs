@@ -50,7 +50,7 @@ pub struct Request<'a> {
     pub session: Option<&'a [u8]>,
     /// Whether the request is a long poll, in which case a late response does not indicate a hung replica.
     pub is_long_poll: bool,
-    /// Whether the operator has an error page, which the client gets while nothing serves the route.
+    /// Whether the operator has configured an error page, which the client gets while the route is down.
     pub has_page: bool,
 }
 
@@ -118,7 +118,7 @@ struct Progress<'a, B> {
 }
 
 impl<H: Reusable> Forwarder<H> {
-    /// With `repeats_writes`, the operator has declared that PUT and DELETE may arrive twice.
+    /// Creates a forwarder. `repeats_writes` means that the operator allows PUT and DELETE requests to be sent twice.
     #[must_use]
     pub fn new(routing: &Arc<Routing>, reuses_connections: bool, repeats_writes: bool) -> Self {
         Self {
@@ -150,8 +150,8 @@ impl<H: Reusable> Forwarder<H> {
     /// Decides who gets a request while its address moves from a link to a workload (AV-14). If the link does, `route`
     /// is replaced by the link's route.
     ///
-    /// The link gets the request until the workload has been online. While the link's service is down too, the request
-    /// waits for whichever comes up first. When its wait for the link is over, it goes to the workload.
+    /// The link gets requests until the workload has come online. If the link's service is down too, the request waits
+    /// for whichever comes up first. If the wait for the link times out, the request goes to the workload.
     pub async fn settle_move(&self, route: &mut HttpRoute) {
         let Some((link, address)) = route.predecessor.take().map(|boxed| *boxed) else { return };
         if self.routing.has_moved(&address).await {
@@ -337,15 +337,14 @@ impl<H: Reusable> Forwarder<H> {
             self.forget_idle(route, node);
         }
         let now = routing.node.now();
-        // A miss that does not count as an attempt is always retried.
+        // `None` means that this failure does not count as an attempt, so the request is always retried.
         let failure = progress.attempts.count_miss(now, miss, is_reused)?;
         progress.tried.insert(node);
         routing.note_answer(own, node, Some(failure));
         if progress.attempts.is_repeated(now, failure, true) {
             return None;
         }
-        // Only a rejection has no reason of its own. It gets this far only on a new connection, where it counts as a
-        // reset.
+        // Only `Refused` has no message. It reaches this point only on a new connection, where it counts as a reset.
         let reason = reason.unwrap_or_else(|| "the connection was reset".to_owned());
         Some(Err(Failure::Failed(reason)))
     }

@@ -18,13 +18,13 @@ use super::checks::CheckedAddress;
 #[derive(Clone, Debug)]
 pub struct HttpRoute {
     pub workload: Name,
-    /// The link, or for a workload this node's link with itself.
+    /// The ID of the link. For a workload, this is this node's link to itself.
     pub own: LinkId,
     /// Distinguishes the address from the other addresses of its workload or link.
     pub address: Digest,
     pub backend: BackendId,
     pub protocol: ReplicaProtocol,
-    /// The size up to which the workload wants every request body buffered first.
+    /// The size up to which request bodies are buffered before they are sent to the workload.
     pub request_buffer_bytes: Option<u64>,
     pub hsts: Option<Hsts>,
     /// The link from which the address moves to this workload, and the check that decides when.

@@ -1,8 +1,8 @@
-//! What the host's ingress tells the node about its load, for `status` and the metrics.
+//! The load information that the host's ingress provides to the node, for `status` and the metrics.
 
 use super::Routing;
 
-/// The ingress is asked only when a report is built, so requests pay nothing for this.
+/// The load of the ingress. It is queried only when a report is built, so it adds no cost to requests.
 pub trait IngressLoad: Send + Sync + 'static {
     /// Why a port has been rejecting new clients for several seconds, if one has.
     fn overload(&self) -> Option<String>;

@@ -79,7 +79,7 @@ impl ReplicaLoads {
         lock(&self.0).retain(|own, _| exists(*own));
     }
 
-    /// Forgets all nodes except these, once they have no connections.
+    /// Forgets the nodes that are not in `nodes`, unless they still have connections.
     pub(super) fn keep(&self, own: LinkId, nodes: &BTreeSet<NodeId>) {
         if let Some(loads) = lock(&self.0).get_mut(&own) {
             loads.retain(|node, load| load.open > 0 || nodes.contains(node));

@@ -20,7 +20,7 @@ use super::{
     outcome_table::Key,
 };
 
-/// A client that disconnects sooner than this was not kept waiting, so its request does not count as a failure.
+/// If a client disconnects sooner than this, its request does not count as a failure, because it was not slow.
 const ABANDONED_AFTER: Duration = Duration::from_secs(1);
 
 /// A guard for a client's request. If it is dropped without an outcome, the client has stopped waiting.

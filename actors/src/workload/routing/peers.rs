@@ -47,7 +47,7 @@ pub(crate) struct Peers {
     gateways: Arc<Mutex<Vec<Weak<Gateway>>>>,
 }
 
-/// The connections of one workload.
+/// Handles the links and image transfers of one workload.
 struct Gateway {
     peers: Peers,
     workload: Name,
@@ -80,7 +80,8 @@ impl Peers {
         self.gateway(workload)
     }
 
-    /// Opens a stream to a node that gets copies of the data of the workload that was `added`.
+    /// Opens a stream for sending a copy of a workload's data to the node `to`. `added` is the log entry that added the
+    /// workload.
     pub(crate) async fn open_copy(&self, added: Version, to: NodeId) -> Result<Box<dyn PeerStream>, String> {
         let (Some(node), Some(carrier)) = (self.node.upgrade(), self.carrier.upgrade()) else {
             return Err("this node is stopping".to_owned());

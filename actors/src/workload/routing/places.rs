@@ -13,7 +13,7 @@ use tokio::sync::Notify;
 
 use crate::ports::sleep;
 
-/// The node that runs each workload's replica, by this node's link with itself.
+/// The node that runs each workload's replica, keyed by this node's link to itself.
 #[derive(Debug, Default)]
 pub(super) struct ReplicaPlaces {
     places: Mutex<BTreeMap<LinkId, Place>>,
@@ -22,12 +22,13 @@ pub(super) struct ReplicaPlaces {
     stand_ins: Mutex<BTreeMap<Name, BTreeSet<NodeId>>>,
     /// Notified by the next connection of each link.
     resting: Mutex<BTreeMap<LinkId, Arc<Notify>>>,
-    /// Held by the connection that tries a replica next.
+    /// Held by the connection that is next to retry, so that waiting connections retry one at a time.
     turn: tokio::sync::Mutex<()>,
 }
 
-/// The delay between two waiting connections when the replica comes back, and the limit for the sum of these delays.
-/// Many programs have a backlog of five, and the kernel makes further connections wait for half a minute.
+/// The delay between the retries of two waiting connections, and the limit for the sum of these delays. Retries are
+/// paced because many programs have a listen backlog of five, and a connection that overflows it stalls for half a
+/// minute.
 const TURN: Duration = Duration::from_millis(2);
 const TURNS_MAX: Duration = Duration::from_secs(2);
 

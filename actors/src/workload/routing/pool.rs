@@ -54,7 +54,7 @@ type Idle<C> = VecDeque<(MonotonicTime, C)>;
 struct State<C> {
     /// Keyed by this node's link to itself (which identifies the workload), the replica's node, and the backend.
     idle: BTreeMap<(LinkId, NodeId, BackendId), Idle<C>>,
-    /// Whether a task runs that closes old connections.
+    /// Whether the task that closes old connections is running.
     has_sweeper: bool,
 }
 

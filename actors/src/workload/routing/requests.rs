@@ -69,7 +69,7 @@ impl HttpRequests {
         counts.took.record(&REQUEST_BOUNDS_MS, took);
     }
 
-    /// All counts.
+    /// Returns a copy of the counts of all workloads.
     pub fn counts(&self) -> RequestCounts {
         let mut all = RequestCounts::default();
         for (workload, WorkloadCounts { answered, took }) in lock(&self.counts).iter() {

@@ -56,8 +56,8 @@ pub struct ReplicaStream {
     /// Completes when the connection must close, because the replica moved or this node may no longer connect to it.
     revoked: Pin<Box<OwnedNotified>>,
     counters: Arc<FlowCounters>,
-    /// The bytes of the current request and response so far, and the threshold above which lanes are worth the extra
-    /// copy.
+    /// The bytes of the current request and response so far, and the threshold above which a lane (a TCP connection for
+    /// bulk data) is worth the extra copy.
     carried: u64,
     bulk_bytes: u64,
     has_ended: bool,
@@ -94,7 +94,7 @@ impl Routing {
         self.open_stream(own, tried, Some(BackendId::MAIN)).await
     }
 
-    /// With `requests_for`, the connection is for requests to that backend.
+    /// Opens a stream. If `requests_for` is set, the stream carries HTTP requests to that backend.
     pub(super) async fn open_stream(
         &self,
         own: LinkId,
@@ -160,7 +160,7 @@ impl Routing {
             revoked: Box::pin(flow.ended()),
             counters,
             carried: 0,
-            // The other end offers a lane after twice as much, and this end has to be ready by then.
+            // The other end offers a lane after `lane_after_bytes`. Use half of that, to be ready in time.
             bulk_bytes: self.node.settings.lane_after_bytes / 2,
             has_ended: false,
             was_refused: false,
@@ -170,7 +170,7 @@ impl Routing {
         }))
     }
 
-    /// Waits for as long as a request may wait for a replica, or for the target of a link.
+    /// Completes when a request has waited too long for a replica, or for the target of a link.
     async fn held_for_long(&self, own: LinkId) {
         let mut seconds = 0;
         while seconds < if !own.leads_to_replica() || self.is_stopped(own) { STOPPED_SECONDS } else { HELD_SECONDS } {
@@ -188,7 +188,8 @@ impl Routing {
         !is_wanted && workloads.targets.get(&link.name).is_none_or(|targets| targets.nodes.is_empty())
     }
 
-    /// Records a request that is sent to a replica. Other replicas are preferred while it responds to none.
+    /// Records a request that is sent to a replica. While that replica leaves all its requests unanswered, other
+    /// replicas are preferred.
     #[must_use]
     pub fn note_request(&self, own: LinkId, node: NodeId) -> PendingRequest {
         self.loads.record_request(own, node, self.node.clock.clone(), Arc::clone(&self.answers))

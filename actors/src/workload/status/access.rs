@@ -1,4 +1,4 @@
-//! Finds the nodes that a firewall or another program keeps from running a workload, or from reaching it.
+//! Finds the nodes that cannot run or reach a workload because of a firewall or a port conflict.
 
 use postroad_api::status::workload::WorkloadStatus;
 use postroad_cluster::{
@@ -17,7 +17,8 @@ impl View<'_> {
         self.missed_voters(record, node).or_else(|| self.taken_port(name, record, node))
     }
 
-    /// A node cannot win a lease without a quorum of the voters. If too few voters work at all, no node is to blame.
+    /// Reports a node that cannot win the lease because it does not reach a quorum of the voters. Returns `None` if too
+    /// few voters are working at all, because that is not this node's fault.
     fn missed_voters(&self, record: &WorkloadRecord, node: NodeId) -> Option<String> {
         let voters = record.lease.voters.iter().map(|voter| voter.relay());
         let working: Vec<NodeId> = voters.filter(|relay| self.can_write(*relay)).collect();
@@ -32,6 +33,8 @@ impl View<'_> {
         ))
     }
 
+    /// Reports a node on which another program listens on the workload's port.
+    ///
     /// Nodes that share a host see the same socket, and the replica frees that socket before its successor starts. A
     /// socket therefore belongs to another program only if it differs from the socket of every running replica.
     fn taken_port(&self, name: &Name, record: &WorkloadRecord, node: NodeId) -> Option<String> {
@@ -51,7 +54,7 @@ impl View<'_> {
         is_foreign.then(|| format!("another program listens on its port {port}"))
     }
 
-    /// Adds the consumers that have no relay in common with any serving replica to `closed`.
+    /// Adds a consumer to `closed` if it does not share a reachable relay with any serving replica.
     pub(super) fn add_cut_off_consumers(&self, record: &WorkloadRecord, status: &mut WorkloadStatus) {
         let input = self.input;
         let Some(state) = &input.agreed else { return };

@@ -1,4 +1,4 @@
-//! Builds the status of backups. It comes from the log, so it is available even after the data's host is lost.
+//! Builds the status of backups. It comes from the log, so it is available even after the host with the data is lost.
 
 use std::time::Duration;
 

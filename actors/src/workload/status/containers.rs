@@ -1,4 +1,4 @@
-//! Builds the container part of a workload's status: the engines and images on its hosts, and its original.
+//! Builds the container part of a workload's status: the engines and images on its hosts, and its adopted containers.
 
 use postroad_api::status::workload::OriginalStatus;
 use postroad_cluster::{
@@ -90,7 +90,8 @@ impl View<'_> {
         })
     }
 
-    /// Only reports from nodes that run a replica are trusted.
+    /// The nodes whose containers cannot reach a link, each with the reason. Only reports from nodes that run a replica
+    /// are trusted.
     pub(super) fn unlinked(&self, name: &Name, record: &WorkloadRecord) -> Vec<(String, String)> {
         let unlinked = |(node, report): (&NodeId, &WorkloadReport)| {
             let reason = report.unlinked.get(name)?;

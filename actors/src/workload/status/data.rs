@@ -35,7 +35,7 @@ struct Data<'a> {
 }
 
 impl View<'_> {
-    /// `status` is the rest of the workload's status.
+    /// Builds the data part of the status. `status` is the rest of the workload's status.
     pub(super) fn data(
         &self,
         name: &Name,
@@ -101,14 +101,14 @@ impl Data<'_> {
         self.record.spec.on.iter().chain(present).chain(former).copied().collect_set()
     }
 
-    /// A host may still report on an earlier workload of this name.
+    /// A node's data report, unless it is about an earlier workload with the same name.
     fn report(&self, node: NodeId) -> Option<&DataReport> {
         let report = self.view.input.reports.get(&node)?.workloads.data.get(self.name)?;
         (report.added == self.record.added).then_some(report)
     }
 
-    /// Only the standby knows whether it still has its copy. While it is unreachable, the owner's last sent copy is
-    /// used.
+    /// The standby's copy, according to the standby, which alone knows whether it still has the copy. While the standby
+    /// is unreachable, this is the last copy that the owner sent.
     fn copy(&self) -> Option<CopyStatus> {
         let input = self.view.input;
         let standby = self.ownership.standby?;
@@ -137,7 +137,7 @@ impl Data<'_> {
         })
     }
 
-    /// The symlinks outside the data that the owner found during its last copy.
+    /// The symlinks that point outside the data, as found by the owner during its last copy.
     fn stray_links(&self) -> Vec<StrayLinkStatus> {
         let Some(owner) = self.view.input.reports.get(&self.ownership.owner) else { return Vec::new() };
         match owner.workloads.archivists.get(self.name) {

@@ -69,7 +69,7 @@ impl View<'_> {
         Some(replica)
     }
 
-    /// A project serves while one of its services overlaps, although its new version does not count as healthy then.
+    /// Shows a project as serving during a zero-downtime update, even though its new version is not healthy yet.
     fn show_overlap(&self, name: &Name, record: &WorkloadRecord, node: NodeId, replica: &mut ReplicaStatus) {
         let Some(health) = self.condition(name, node).and_then(|condition| condition.running.as_ref()) else { return };
         let Some(stage) = health.overlap else { return };
@@ -86,7 +86,7 @@ impl View<'_> {
         }
     }
 
-    /// Nodes report conditions from format level 2 on.
+    /// A replica's detailed condition. Nodes report it from format level 2.
     fn condition(&self, name: &Name, node: NodeId) -> Option<&ReplicaCondition> {
         self.input.reports.get(&node)?.workloads.conditions.get(name)
     }

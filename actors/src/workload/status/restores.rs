@@ -27,7 +27,7 @@ use postroad_trust::Fingerprint;
 
 use super::View;
 
-/// An upper bound on a host's copies: two for each age, three from before routine shrinking, eight held copies, and the
+/// An upper bound on a host's copies: two for each age, three from before routine shrinking, eight on hold, and the
 /// newest copy.
 const COPIES_PER_HOST_MAX: usize = 20;
 
@@ -38,7 +38,8 @@ impl View<'_> {
         if report.added == record.added { Some(report) } else { None }
     }
 
-    /// Adds the workload's kept copies and restores to `status`. Only reports from the hosts of its data are trusted.
+    /// Adds the workload's retained copies and restores to `status`. Only reports from hosts that store its data or a
+    /// copy are trusted.
     pub(super) fn add_restores(&self, name: &Name, record: &WorkloadRecord, status: &mut WorkloadStatus) {
         for node in record.hosts_of_copies() {
             if !self.input.reports.contains_key(&node) {

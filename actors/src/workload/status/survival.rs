@@ -81,7 +81,8 @@ impl View<'_> {
         Fleet { nodes, control_nodes, control_voters, relays, missed }
     }
 
-    /// Returns `None` for a workload that is stopped, or that no reachable node runs or is about to run.
+    /// Collects a workload's facts. Returns `None` if it is stopped, or if it is neither running nor about to run on a
+    /// reachable node.
     fn workload_facts(&self, fleet: &Fleet, record: &WorkloadRecord, status: &WorkloadStatus) -> Option<Workload> {
         let mut replicas: Vec<String> = status.serving().map(|replica| replica.node.clone()).collect();
         let awaits_start = replicas.is_empty();
@@ -163,7 +164,7 @@ impl View<'_> {
         if names_one_node && replicas.contains(&self.input.name(record.spec.on[0])) {
             return Succession::Never(if status.has_data { Reason::DataOnOneNode } else { Reason::OnlyNode });
         }
-        // The leader never replaces a strict replica that has no lease to stop it.
+        // The leader never replaces a strict replica without a lease, because nothing would stop the old replica.
         if !names_one_node && status.only_node.is_some() {
             return Succession::Never(Reason::TooFewRelays);
         }
@@ -181,7 +182,7 @@ impl View<'_> {
         if let Some(place) = free.ready.iter().position(|node| status.next.as_ref() == Some(node)) {
             free.ready[..=place].rotate_right(1);
         }
-        // If the first choice has no capacity, something else outweighs capacity, such as the failure domains.
+        // If the leader's first choice lacks capacity, it must be ranking by something else, such as failure domains.
         let first = status.candidates.iter().find(|candidate| free.ready.first() == Some(&candidate.node));
         let has_room = first.and_then(|first| first.capacity).is_none_or(|capacity| capacity.holds(status.need));
         let prefers_room = record.spec.order().is_empty() && has_room;
@@ -241,7 +242,8 @@ fn free_nodes(status: &WorkloadStatus, replicas: &[String]) -> FreeNodes {
 fn standby_facts(record: &WorkloadRecord, status: &WorkloadStatus, data: &DataStatus) -> Standby {
     let node = data.promotable();
     let host = status.candidates.iter().find(|candidate| Some(candidate.node.as_str()) == node);
-    // The owner may write until its lease ends, and the leader knows that end only from the voters' next reports.
+    // Add the time that the leader cannot observe. The owner may write until its lease ends, and the leader learns of
+    // that end only from the voters' next reports.
     let unseen = record.lease.terms.duration + REPORT_INTERVAL;
     Standby {
         node: node.map(str::to_owned),
@@ -285,7 +287,7 @@ fn fill_host_fields(fleet: &Fleet, verdict: &Verdict, status: &mut WorkloadStatu
     }
     if let Some(data) = &status.data {
         status.next = match verdict.for_replica(&data.owner) {
-            // Only a promotion that needs no operator has a time.
+            // Only an automatic promotion has `after_seconds`.
             Some(forecast) if forecast.after_seconds.is_some() => forecast.successors.first().cloned(),
             _ => None,
         };

@@ -32,7 +32,8 @@ impl View<'_> {
         members.filter_map(|node| Some((self.input.name(*node), reason(node)?))).collect()
     }
 
-    /// The unreachable nodes that should have stopped a replica while other nodes run theirs (AV-53).
+    /// The unreachable nodes that should have stopped their replica, but may still be running it alongside its
+    /// replacement (AV-53).
     pub(super) fn unfenced(&self, record: &WorkloadRecord) -> Vec<String> {
         let may_overlap =
             record.is_wanted() && record.spec.policy.mode().allows_overlap() && self.input.has_fleet_view();

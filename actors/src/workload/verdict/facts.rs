@@ -27,14 +27,14 @@ impl Fleet {
         self.missed.get(node).is_none_or(|missed| missed.iter().all(|other| other != relay))
     }
 
-    /// The name of a node's host. A node that declares none has a host of its own.
+    /// The name of a node's host. A node that does not declare a host is assumed to be alone on its host.
     pub(crate) fn host_name<'a>(&'a self, node: &'a str) -> &'a str {
         let declared = self.nodes.get(node).and_then(|domain| domain.host.as_ref());
         declared.map_or(node, Name::as_str)
     }
 }
 
-/// A group that decides by a majority of `all` its members, including those that are down.
+/// A group that decides by majority. `all` is its total size, including members that are down.
 pub(crate) struct Voters {
     pub(crate) all: usize,
     pub(crate) working: Vec<String>,
@@ -84,7 +84,7 @@ pub(crate) enum Succession {
     ByPromotion(Standby),
 }
 
-/// The nodes that could run a replica, and have none.
+/// The nodes that could run a replica, and are not running one.
 pub(crate) struct FreeNodes {
     /// In the order in which they would get a replica.
     pub(crate) ready: Vec<String>,

@@ -34,7 +34,7 @@ impl<'a> Loss<'a> {
         nodes.iter().map(String::as_str).filter(|node| !self.takes(node)).collect()
     }
 
-    /// Whether the relays that a node fails to reach would leave it with fewer than `needed` of these.
+    /// Whether at least `needed` of these relays would survive, but the node would reach fewer than that.
     fn cuts_off(&self, fleet: &Fleet, node: &str, relays: &[String], needed: usize) -> bool {
         if !fleet.missed.contains_key(node) {
             return false;
@@ -100,7 +100,7 @@ impl<'a> Losses<'a> {
     }
 }
 
-/// The hosts that share a power supply, and those that share a network. `setup` gives both the name of the site.
+/// Groups the hosts that share a power supply, and those that share a network. `setup` sets both to the site's name.
 fn sites<'a>(fleet: &'a Fleet, hosts: &BTreeMap<&'a str, Loss<'a>>) -> Vec<Loss<'a>> {
     let mut by_power = BTreeMap::<&str, BTreeSet<&str>>::new();
     let mut by_network = BTreeMap::<&str, BTreeSet<&str>>::new();

@@ -12,7 +12,7 @@ use super::{
 /// vote.
 const SPARE_LATER_SECONDS: u64 = 5;
 
-/// The line of succession.
+/// The nodes that could replace lost replicas, in order of preference.
 pub(super) struct Successors<'a> {
     /// The first node gets the first replica.
     pub(super) nodes: Vec<&'a str>,
@@ -47,7 +47,7 @@ impl Successors<'_> {
         Self { nodes: Vec::new(), decider: Decider::Operator, reasons }
     }
 
-    /// Removes the nodes that could not reach those who decide.
+    /// Removes the nodes that could not reach the leader or the voters that make the decision.
     fn without(mut self, is_cut_off: impl Fn(&str) -> bool) -> Self {
         let Some(first) = self.nodes.first().copied() else { return self };
         self.nodes.retain(|node| !is_cut_off(node));
@@ -69,7 +69,7 @@ pub(super) fn line<'a>(fleet: &Fleet, workload: &'a Workload, loss: &Loss<'_>) -
     }
 }
 
-/// The line of succession if every node reached every relay.
+/// The successors, assuming that every node reaches every relay.
 fn line_if_connected<'a>(fleet: &Fleet, workload: &'a Workload, loss: &Loss<'_>) -> Successors<'a> {
     match &workload.succession {
         Succession::Never(reason) => Successors::blocked(vec![reason.clone()]),
@@ -82,7 +82,7 @@ fn line_if_connected<'a>(fleet: &Fleet, workload: &'a Workload, loss: &Loss<'_>)
     }
 }
 
-/// A lease moves without the control nodes.
+/// The successors by lease failover, which works without the control nodes.
 fn by_lease<'a>(workload: &Workload, free: &'a FreeNodes, loss: &Loss<'_>) -> Successors<'a> {
     let mut reasons = Vec::new();
     reasons.extend(missing_nodes_reason(free, loss));
@@ -100,7 +100,8 @@ fn by_leader<'a>(free: &'a FreeNodes, prefers_room: bool, loss: &Loss<'_>) -> Su
     Successors { nodes: loss.survivors(&free.ready), decider: Decider::Leader { prefers_room }, reasons: Vec::new() }
 }
 
-/// The last reason explains why no spare is activated.
+/// The successors while there is no leader. If there are none, the last reason explains why a spare cannot be
+/// activated.
 fn without_leader<'a>(
     free: &FreeNodes,
     spares: Result<&'a Spares, &Reason>,

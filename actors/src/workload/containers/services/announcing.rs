@@ -3,8 +3,9 @@
 //! The engine gives a service's names to both its old and its new containers. Those names are therefore *pinned* to the
 //! containers that get the connections, from before the new containers start until the overlap ends.
 //!
-//! A proxy that resolves a name only once has to reload whenever the name's address changes. This continues after the
-//! overlap, because the overlap leaves a free address, which the next container that restarts gets instead of its own.
+//! A proxy that resolves a name only once has to reload whenever the name's address changes. Addresses are still
+//! tracked after the overlap, because the removed container leaves a free IP address. The next container that restarts
+//! gets that address instead of its previous address.
 
 use std::collections::BTreeSet;
 
@@ -30,7 +31,7 @@ impl Services {
         let mut reloaded = BTreeSet::new();
         for container in running.iter().filter(|container| !self.has_name_conflict(container)) {
             let is_other = |service: &String| *service != container.service;
-            // It started without the pins, and may have resolved a name to both versions.
+            // A container that started after the names were pinned may have resolved a name to both versions.
             let is_new =
                 !self.announced.pinned.is_empty() && self.announced.runs.get(&container.id) != Some(&container.run);
             if moved.iter().any(is_other) || (is_new && self.overlaps.keys().any(is_other)) {
@@ -87,9 +88,9 @@ impl Services {
         }
     }
 
-    /// Records the outcome of an announcement, which is tried only once. After a failure, a proxy may still use the
-    /// old containers, so they stay. A success contains the IDs of the containers in which nothing could be
-    /// reloaded.
+    /// Records the outcome of an announcement, which is tried only once. After a failure, the old containers keep
+    /// running, because a proxy may still use them. `Ok` has the IDs of the containers that needed a reload but have no
+    /// proxy that supports it.
     pub(in super::super) fn note_announced(
         &mut self,
         now: MonotonicTime,

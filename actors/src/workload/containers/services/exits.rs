@@ -16,8 +16,8 @@ use crate::ports::{
     services::{Condition, RestartPolicy, Service, StartBlocker},
 };
 
-/// How long a service may keep exiting while it waits for another service that started with it. The rollback of a bad
-/// version of such a service is delayed by this much.
+/// How long a service may keep exiting while it waits for another service that started with it. If the service's
+/// version is in fact broken, its rollback is delayed by this much.
 const SETTLES_WITHIN: Duration = Duration::from_secs(30);
 
 /// The minimum delay after the engine rejects a call. A rejected call costs the engine more than an exit.
@@ -58,7 +58,8 @@ impl Services {
             }
             _ => before,
         };
-        // A manually stopped original waits for `docker start`, even under a lease.
+        // A stopped adopted container that the node may not restart is replaced by a clone. If it was stopped manually,
+        // it waits for `docker start` instead, even under a lease.
         let needs_clone = self.is_original(container)
             && !may_run(container)
             && !self.may_start_originals()
@@ -101,7 +102,7 @@ impl Services {
     fn note_unhealthy(&mut self, now: MonotonicTime, service: &Service, uptime: Uptime) -> Lifecycle {
         let is_main = self.is_main(&service.name);
         let is_fault = if uptime.was_healthy {
-            // Once the main service has been healthy, the workload's own check judges it.
+            // Once the main service has been healthy, the workload's health check decides whether it has failed.
             !is_main
         } else {
             self.is_renewing() && self.service_record(&service.name).is_on_trial
@@ -109,7 +110,8 @@ impl Services {
         if is_fault && uptime.unhealthy_since.is_none() {
             self.note_fault(&service.name, format!("its service {} is unhealthy", service.name));
         }
-        // It may depend on the manually stopped service, so its timeout starts when that service runs again.
+        // This service may be unhealthy because it depends on a manually stopped service. Its timeout therefore starts
+        // only when that service runs again.
         let unhealthy_since =
             if self.stopped_manually().is_some() { now } else { uptime.unhealthy_since.unwrap_or(now) };
         let may_restart = !service.is_one_off && service.restart != Some(RestartPolicy::No);
@@ -120,7 +122,7 @@ impl Services {
         Lifecycle::Running(Uptime { unhealthy_since: Some(unhealthy_since), ..uptime })
     }
 
-    /// Returns whether the container starts again.
+    /// Records an exit, and returns whether the container will be restarted.
     fn note_exit(&mut self, now: MonotonicTime, service: &Service, status: i32, was_steady: bool) -> bool {
         let was_last = self.desired(&service.name).all(|container| container.pid().is_none());
         if was_last && self.is_main(&service.name) {
@@ -148,8 +150,8 @@ impl Services {
         restarts
     }
 
-    /// Whether exit status 0 means that a service has permanently finished its work. A service whose health another
-    /// service waits for is a server, and the project could not start again without it.
+    /// Whether exit status 0 means that a service has permanently finished its work. A service that another service
+    /// waits for with `service_healthy` is treated as a server, because the project could not start again without it.
     pub(super) fn may_finish(&self, service: &Service) -> bool {
         let always_restarts = matches!(service.restart, Some(RestartPolicy::Always | RestartPolicy::UnlessStopped));
         let mut needs = self.all.iter().flat_map(|other| &other.needs);
@@ -178,8 +180,9 @@ impl Services {
         service.restart.is_some() && now.duration_since(self.began) < limit && self.all.iter().any(is_coming_up)
     }
 
-    /// Records a fault. It is also a failure if this version started the service and the service was healthy before.
-    /// Any fault of the main service is a failure, unless it was unhealthy before and has not exited.
+    /// Records a fault, and reports it as a failure if this version started the service and the service was not already
+    /// unhealthy. For the main service, every fault is a failure, except when the service was already unhealthy before
+    /// the update and has not exited.
     pub(super) fn note_fault(&mut self, service: &str, fault: String) {
         let is_main = self.is_main(service);
         let record = self.service_records.entry(service.to_owned()).or_default();
@@ -217,7 +220,7 @@ impl Services {
         self.service_records.entry(service.to_owned()).or_default()
     }
 
-    /// Records that the engine started this container, so the next exit that it reports is a new exit.
+    /// Records that the engine started this container. The next exit that the engine reports then counts as a new exit.
     pub(in super::super) fn note_started(&mut self, now: MonotonicTime, container: &str) {
         self.has_run = true;
         if let Some(record) = self.container_records.get_mut(container) {

@@ -1,12 +1,12 @@
 //! Decides whether a service that runs to completion, such as a migration, has to run.
 //!
-//! Each such service has a history of the work that it has finished. The last entry is the work of the current version,
-//! or [`SUPERSEDED`] if the current version has not finished.
+//! Each such service has a history of its completed *work*, where each entry is a digest of the settings that it ran
+//! with. The last entry is the digest of the current version, or [`SUPERSEDED`] if that version has not finished.
 //!
 //! | the version's work is | in a deploy | in a rollback or restart |
 //! |---|---|---|
 //! | the last entry | skipped | skipped |
-//! | an earlier entry | runs, as under Compose | skipped, because it may not understand what later work created |
+//! | an earlier entry | runs, as under Compose | skipped, because it may not understand data from a later version |
 //! | not in the history | runs | runs |
 
 use std::time::Duration;
@@ -25,7 +25,7 @@ const FINISHED_MAX: usize = 10;
 /// The minimum time between two reports of a failure, so that they are not merged into one.
 const REPORT_PAUSE_MIN: Duration = Duration::from_secs(1);
 
-/// An entry that matches no work.
+/// A placeholder history entry that never equals a work digest.
 const SUPERSEDED: &str = "";
 
 /// Makes `work` the last entry of a history.
@@ -49,7 +49,7 @@ impl Services {
 
     /// Updates a service's history for the current version, and returns whether its work is skipped.
     fn select_work(&mut self, service: &Service) -> bool {
-        // A service that was one-off at the adoption had finished by then.
+        // A service that was a one-off when the project was adopted had already finished by then.
         if service.is_one_off && self.adopted.get(&service.name) == Some(&service.settings) {
             self.finished.entry(service.name.clone()).or_insert_with(|| vec![service.work.clone()]);
         }
@@ -80,7 +80,7 @@ impl Services {
     }
 
     /// Whether a failed run is final. A migration that failed halfway may do damage in a second run. Once its revision
-    /// is proven, a failure is more likely due to something temporary, so the service is retried like any other.
+    /// is proven, a failure is more likely to be temporary, so the service is retried like any other.
     pub(super) const fn runs_once(&self, service: &Service) -> bool {
         service.is_one_off && service.restart.is_none() && self.timing.is_deploying
     }
@@ -91,8 +91,8 @@ impl Services {
         all.filter(|service| self.service_records.get(&service.name).is_some_and(has_failed)).cloned().collect()
     }
 
-    /// Reports a failed one-off again after each backoff. A rollout without a rollback target fails only after several
-    /// reports.
+    /// Reports a failed one-off again after each backoff. The one-off is not rerun, but a rollout without a rollback
+    /// target needs several failure reports before it fails.
     pub(super) fn repeat_failures(&mut self, now: MonotonicTime) {
         let backoff = self.timing.backoff;
         for service in self.failed_one_offs() {
@@ -105,7 +105,8 @@ impl Services {
         }
     }
 
-    /// Lets an update run the one-offs that have failed, even if it does not change them. It may have fixed the cause.
+    /// Lets an update rerun the one-offs that have failed, even if it does not change them, because the update may have
+    /// fixed the cause.
     pub(super) fn retry_failed_one_offs(&mut self) {
         for service in self.failed_one_offs() {
             let runs: Vec<_> =

@@ -1,13 +1,13 @@
-//! Decides what foreign containers mean for the services. A service does not start while one of its foreign containers
-//! is running or can be started.
+//! Decides how the services react to *foreign* containers, which someone else created for them. A service does not
+//! start while one of its foreign containers is running or can be started.
 //!
-//! Compose stops a container both to replace it and to take the project down. Only the second kind of stop must last,
-//! so a manual stop ends in these cases:
+//! Compose stops a container both to replace it and to take the project down. The service should stay stopped only in
+//! the second case, so it is started again after a manual stop in these cases:
 //!
 //! | what happened | what the user ran |
 //! |---|---|
 //! | A foreign container appeared just before the stop. | `up` or `create` with changed files |
-//! | The container was removed right after its stop, and another container of the service remains. | `up` with a leftover |
+//! | The container was removed right after its stop, and the service has another. | `up` with a leftover container |
 //! | Someone started a foreign container, or tried to. | `up` after `stop` or `down` |
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
@@ -23,16 +23,18 @@ use crate::ports::{
 /// The longest expected delay between two steps of one Compose command, in addition to a stop timeout.
 const COMPOSE_STEP_MAX: Duration = Duration::from_secs(5);
 
-/// How long a replaced service stays stopped. By then, `docker compose down` has removed the foreign containers too.
+/// How long a service stays stopped after Compose appears to replace it. If the command was really
+/// `docker compose down`, it has removed the foreign containers by then, and the service is not restarted.
 const RESUME_DELAY: Duration = Duration::from_secs(2);
 
-/// How often to look for what emits no event: a failed start, or that a container can now be blocked.
+/// The polling interval for changes that the engine emits no event for: a failed start, or a container that can now be
+/// blocked.
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
 
 /// How long a removed container is reported. The report expires because no user action would clear it.
 const REMOVED_SHOWN_FOR: Duration = Duration::from_mins(15);
 
-/// The longest container name that fits in a report. Otherwise the report has the short ID.
+/// The longest container name that fits in a report. A longer name is replaced by the short container ID.
 const NAME_BYTES_MAX: usize = 48;
 const SHORT_ID: usize = 12;
 
@@ -97,13 +99,13 @@ impl Services {
             if known == Some(container) {
                 continue;
             }
-            // The first list does not show when anything happened.
+            // A failed start in the first list may be arbitrarily old, so it does not count as a new attempt.
             let has_new_failure = container.has_failed_start && known.is_none_or(|known| !known.has_failed_start);
             is_started |= container.state == ForeignState::Running || (has_new_failure && before.is_some());
             if before.is_some() && known.is_none() && !self.stopped.contains_key(&container.service) {
                 self.foreign.appeared_at.insert(container.service.clone(), now);
             }
-            // A blocked container gives up its name.
+            // A blocked container releases its name, so retry any pending rename of our containers immediately.
             for own in self.containers.iter().filter(|own| own.service == container.service) {
                 if let Some(record) = self.container_records.get_mut(&own.id) {
                     record.rename_at = None;
@@ -149,7 +151,7 @@ impl Services {
         grace.unwrap_or(GRACE_DEFAULT).saturating_add(COMPOSE_STEP_MAX)
     }
 
-    /// Ends the stops that were part of a replacement.
+    /// Restarts the services that Compose stopped only in order to replace their containers.
     pub(super) fn resume_replaced(&mut self, now: MonotonicTime) {
         for (name, at) in self.foreign.resume_at.clone() {
             if now < at {
@@ -158,7 +160,7 @@ impl Services {
             self.foreign.resume_at.remove(&name);
             let window = self.replacement_time(&name).saturating_add(RESUME_DELAY);
             let was_removed = self.foreign.removed.get(&name).is_some_and(|(_, at)| now.duration_since(*at) <= window);
-            // Compose may also prefer a sealed original to its clone.
+            // Compose may also have kept a sealed adopted container and removed our clone, without creating anything.
             let has_sealed =
                 self.containers.iter().any(|own| own.service == name && self.is_original(own) && !self.is_desired(own));
             if was_removed || has_sealed || self.foreign.of(&name).next().is_some() {
@@ -170,14 +172,15 @@ impl Services {
     /// Updates the warnings in the services' reports.
     pub(super) fn warn_of_foreign(&mut self, now: MonotonicTime) {
         for (name, record) in &mut self.service_records {
-            // A service with a warning does not count as starting, so a deploy would not wait for it.
+            // Hide the warning while the service starts, unless the foreign container blocks the start. A service with
+            // a warning does not count as starting, so a deploy would not wait for it.
             let is_starting = record.progress == Progress::Unstarted && !self.stopped.contains_key(name);
             let is_shown = !is_starting || self.foreign.may_run(name);
             record.foreign_warning = if is_shown { self.foreign.warning(now, name) } else { None };
         }
     }
 
-    /// The times at which the foreign containers need attention without any event.
+    /// The times at which the loop must check the foreign containers again, even if no event arrives.
     pub(super) fn foreign_deadlines(&self, now: MonotonicTime) -> impl Iterator<Item = MonotonicTime> {
         let is_polled = self.foreign.all().any(|container| {
             container.state != ForeignState::Blocked || (!container.is_adopted && !self.stopped.is_empty())

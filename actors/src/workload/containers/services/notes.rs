@@ -1,5 +1,6 @@
-//! The project state that outlasts the worker and the replica: the host's notes, and the record of finished services
-//! that is stored with the data. The project's loop reads both before making any decision.
+//! The project state that survives a restart of the worker or the replica. It consists of the *notes*, which are stored
+//! on the host, and the record of finished services, which is stored with the data. The project's loop reads both
+//! before making any decision.
 //!
 //! | Notes written by | What is restored |
 //! |---|---|
@@ -46,14 +47,14 @@ fn root(mount: &Mount) -> DataRoot {
     }
 }
 
-/// The volumes and paths that carry the record of finished services.
+/// The volumes and paths in which the record of finished services is stored.
 pub(in super::super) fn data_directories(mounts: &[Mount]) -> BTreeSet<DataRoot> {
     mounts.iter().filter(|mount| is_written(mount)).map(root).collect_set()
 }
 
 impl Services {
-    /// Loads the overlaps from the host's notes. This happens first, so that no connection goes to a container that is
-    /// not ready.
+    /// Loads the overlaps from the host's notes. This happens first, so that connections are not routed to a new
+    /// container that is not ready.
     pub(in super::super) fn restore_overlaps(&mut self, notes: &ProjectNotes, epoch: Epoch) {
         if notes.epoch == epoch {
             self.overlaps.clone_from(&notes.overlaps);
@@ -61,7 +62,8 @@ impl Services {
         }
     }
 
-    /// Loads the host's notes, together with the first container list in which the keeper holds all running containers.
+    /// Loads the host's notes. `containers` is the first container list for which every running container was
+    /// registered with the keeper.
     pub(in super::super) fn restore_notes(&mut self, notes: ProjectNotes, epoch: Epoch, containers: &[Container]) {
         let has_own_notes = notes.epoch == epoch;
         let has_same_gate = self.is_lasting() && notes.lasting_gate == self.lasting_gate;
@@ -70,14 +72,15 @@ impl Services {
         if has_own_notes || is_after_shutdown {
             self.stopped = notes.stopped;
         }
-        // Without its containers, the project has lost whatever a service left outside the data.
+        // Finished services stay finished only if the containers were kept. New containers do not have the files that
+        // such a service wrote outside the data.
         let is_kept = |container: &Container| {
             self.is_original(container) || (self.is_lasting() && container.lasting_gate == self.lasting_gate)
         };
         if has_own_notes || containers.iter().any(is_kept) {
             self.finished = notes.finished;
         }
-        // A new takeover has different settings than the notes from an earlier adoption of the same containers.
+        // If the same containers were adopted again, the settings differ and the earlier adoption's list is stale.
         if has_own_notes || self.adopted == notes.adopted {
             self.replaced = notes.replaced;
         }
@@ -124,8 +127,8 @@ impl Services {
         }
     }
 
-    /// A service runs again only if all the data that it may have written is new, because a second run may destroy
-    /// data.
+    /// Restores a service's history from the records in the data. The service runs again only if all the data that it
+    /// may have written is new, because a second run may destroy data.
     fn restore_finished(&mut self, service: &str, mounts: &[Mount], records: &BTreeMap<DataRoot, Finished>) {
         let dependencies = self.dependencies(service);
         let is_reached = |mount: &Mount| mount.service == service || dependencies.contains(&mount.service);
@@ -134,7 +137,7 @@ impl Services {
             self.finished.remove(service);
             return;
         }
-        // A path that only this service mounts usually contains its script.
+        // Ignore bind mounts that only this service uses, because they usually contain its script and not data.
         let mut shared = mounts.to_vec();
         shared.retain(|mount| {
             mount.origin != MountOrigin::Bind
@@ -142,7 +145,8 @@ impl Services {
         });
         let mut reached = shared.clone();
         reached.retain(is_reached);
-        // If neither it nor its dependencies have data, it may have written to any data over the network.
+        // Prefer the data that the service or its dependencies mount. If there is none, consider all data, because the
+        // service may have written to any of it over the network.
         let choices = [reached.as_slice(), shared.as_slice(), mounts].map(data_directories);
         let Some(directories) = choices.into_iter().find(|directories| !directories.is_empty()) else { return };
         match directories.iter().find_map(|directory| records.get(directory)?.get(service)) {

@@ -36,7 +36,7 @@ impl Services {
             self.accept_found_containers();
         }
         self.mark_outdated_as_old(now);
-        // This comes first, so that the exit of an outdated container is not a failure.
+        // Mark obsolete containers before handling exits, so that the exit of an outdated container is not a failure.
         self.mark_obsolete();
         self.note_exit_causes(now, causes);
         self.note_removals(now, &removed, causes);
@@ -46,7 +46,7 @@ impl Services {
         for container in self.containers.clone() {
             self.note_state(now, &container);
         }
-        // Run this again, because other containers may have to be replaced along with an original that just exited.
+        // Run this again. An adopted container that just exited may need replacing, along with its dependents.
         self.mark_obsolete();
         if self.phase == Phase::Replacing {
             self.finish_replacing();
@@ -60,7 +60,7 @@ impl Services {
         }
     }
 
-    /// Records that the fence sealed this original.
+    /// Records that this adopted container was sealed, so that the engine cannot start it.
     pub(in super::super) fn note_sealed(&mut self, container: &str) {
         if let Some(record) = self.container_records.get_mut(container) {
             record.disposition.seal();
@@ -109,8 +109,8 @@ impl Services {
         ContainerRecord { settings, disposition, had_ended, ..ContainerRecord::default() }
     }
 
-    /// Treats the containers of a rediscovered replica as up to date. Their digests prove nothing, because the release
-    /// that created them may compute digests differently.
+    /// Treats the containers of a rediscovered replica as up to date. Their settings digests cannot be compared,
+    /// because the release that created the containers may compute digests differently.
     fn accept_found_containers(&mut self) {
         self.phase = if self.overlaps.is_empty() { Phase::Steady } else { Phase::Settling };
         for container in &self.containers {
@@ -139,7 +139,7 @@ impl Services {
         }
     }
 
-    /// Leaves `Replacing` if no outdated container remains and no new container is missing.
+    /// Moves from `Replacing` to `Settling` once all outdated containers are gone and all new containers exist.
     fn finish_replacing(&mut self) {
         let is_any_left = self.containers.iter().any(|container| self.has_name_conflict(container));
         // A container that is waiting for its backoff to end also counts as missing.
@@ -150,7 +150,7 @@ impl Services {
         }
     }
 
-    /// Leaves `Settling` if each service on trial has shown whether it works.
+    /// Moves from `Settling` to `Steady` once each service on trial has either succeeded or failed.
     fn finish_settling(&mut self, now: MonotonicTime) {
         if self.unsettled(now).is_none() {
             self.phase = Phase::Steady;
@@ -190,8 +190,9 @@ impl Services {
         self.container_records.get(&container.id).is_none_or(|record| record.settings != service.settings)
     }
 
-    /// Whether a service is replaced along with another service. That causes downtime, so it is skipped if the other
-    /// service overlaps, or if the other service is a one-off and this service overlaps.
+    /// Whether `service` must be replaced because its dependency `other` is being replaced. That causes downtime, so it
+    /// is skipped if the dependency has a zero-downtime update (an overlap). It is also skipped if the dependency is a
+    /// one-off and `service` uses overlaps.
     fn is_replaced_with_dependency(&self, service: &Service, other: &Container) -> bool {
         if !service.follows.contains(&other.service) || self.overlaps.contains_key(&other.service) {
             return false;

@@ -67,8 +67,8 @@ impl Services {
         self.overlaps.get(service).is_some_and(old_serves)
     }
 
-    /// Whether the main service overlaps and has containers that are serving. `named` is its name while there is no
-    /// plan.
+    /// Whether the main service is in an overlap and has containers that are serving. `named` is used as the name of
+    /// the main service if there is no plan yet.
     pub(in super::super) fn is_serving_during_update(&self, named: &str) -> bool {
         let main = self.main.as_deref().unwrap_or(named);
         self.is_switched(main) || (self.has_old_containers(main) && !self.are_old_containers_stopped(main))
@@ -125,7 +125,8 @@ impl Services {
         self.containers.iter().filter(move |container| container.service == service && self.is_old_container(container))
     }
 
-    /// Whether someone stopped all old containers of a service. Any other exit removes a container from the overlap.
+    /// Whether someone manually stopped all old containers of a service. An old container that is not running must have
+    /// been stopped manually, because any other exit removes it from the overlap.
     pub(super) fn are_old_containers_stopped(&self, service: &str) -> bool {
         self.old_containers(service).next().is_some() && !self.old_containers(service).any(may_run)
     }
@@ -134,9 +135,9 @@ impl Services {
         self.overlaps.get(&container.service).is_some_and(|overlap| overlap.draining.contains(&container.id))
     }
 
-    /// Whether a container's drain period is over. It is not cut short when the node's own connections have closed,
-    /// because the node cannot see connections from other services. A container that has taken a Unix socket from the
-    /// desired containers would keep getting new connections, so it does not drain.
+    /// Whether a container's drain period is over. The period is not cut short when the node's own connections have
+    /// closed, because the node cannot see connections from other services. It is skipped if the container has taken
+    /// over a Unix socket path from the desired containers, because it would keep getting new connections.
     pub(super) fn has_drained(&self, now: MonotonicTime, container: &Container) -> bool {
         let Some(overlap) = self.overlaps.get(&container.service) else { return true };
         !self.is_draining(container)
@@ -218,7 +219,7 @@ impl Services {
         }
     }
 
-    /// Discards the old containers that have exited, and forgets those that are gone or sealed.
+    /// Discards the old containers that have exited, and drops removed or sealed containers from the overlaps.
     pub(super) fn drop_ended_from_overlaps(&mut self) {
         for name in self.overlaps.keys().cloned().collect::<Vec<_>>() {
             let exited = self.old_containers(&name).filter(|container| has_exited(container));

@@ -11,13 +11,13 @@
 //! | `Ended` | someone started it, and it exited before it was seen running | `Unobserved` |
 //! | any | it did not exit on its own, and so counts as never started (`stops`) | `Unobserved` |
 //!
-//! Its [`Disposition`] is its desired state. A container never becomes `Desired` again, so an outdated container stays
-//! `Desired` for as long as a rollback may return to it (`overlap`):
+//! Its [`Disposition`] is its desired state. A container that has left `Desired` never returns to it. An outdated
+//! container therefore stays `Desired` for as long as a rollback may need it (see `overlap`):
 //!
 //! | from | transition | to |
 //! |---|---|---|
-//! | `Desired` | `discard`: it is outdated or surplus, or is an original that must not restart | `Obsolete` |
-//! | `Obsolete` | `seal`: the fence has sealed this original, while a clone is removed instead | `Sealed` |
+//! | `Desired` | `discard`: it is outdated or surplus, or is an adopted container that must not restart | `Obsolete` |
+//! | `Obsolete` | `seal`: it is an adopted container, which is sealed instead of being removed | `Sealed` |
 //! | `Sealed` | `break_seal`: it is seen running again | `Obsolete` |
 //!
 //! The [`Progress`] of a service tracks its runs with its current settings:
@@ -32,8 +32,8 @@ use std::{collections::BTreeMap, time::Duration};
 
 use postroad_core::time::MonotonicTime;
 
-/// A container that has run for this long restarts with its backoff reset, as in Docker. With a longer time, a worker
-/// that periodically recycles itself would wait longer at each restart.
+/// A container that has run for this long restarts with its backoff reset, as in Docker. With a longer time, a program
+/// that periodically exits on purpose would wait longer at each restart.
 const STEADY_AFTER: Duration = Duration::from_secs(10);
 
 /// The state of a container, kept for as long as the engine lists it.
@@ -43,18 +43,18 @@ pub(super) struct ContainerRecord {
     pub(super) settings: String,
     pub(super) lifecycle: Lifecycle,
     pub(super) disposition: Disposition,
-    /// Whether it is an original that had already exited when this worker first saw it. The containers that are
-    /// replaced along with it were replaced back then, and must not be replaced again.
+    /// Whether it is an adopted container that had already exited when this worker first saw it. Its dependents were
+    /// replaced when it exited, and must not be replaced again.
     pub(super) had_ended: bool,
     /// Its stop timeout. It is kept here because an update may remove its service from the plan.
     pub(super) grace: Option<Duration>,
-    /// Its run at the latest inspection.
+    /// Identifies its run (by start time) at the latest inspection.
     pub(super) run: String,
     /// When to retry renaming it, because another container had its desired name at the last attempt.
     pub(super) rename_at: Option<MonotonicTime>,
     /// Whether it listens on any port or Unix socket. This is tracked only while its service is being replaced.
     pub(super) is_listening: bool,
-    /// Its Unix sockets by ID, which are tracked for as long.
+    /// Its Unix sockets by ID. These are also tracked only while its service is being replaced.
     pub(super) sockets: BTreeMap<u64, SocketFile>,
     /// The run on which the workload's health check was last tried, and whether it passed. Only the containers of a
     /// scaled service are checked individually.
@@ -108,9 +108,9 @@ impl Uptime {
 pub(super) enum Disposition {
     #[default]
     Desired,
-    /// It must stop permanently. A clone is then removed, and an original is sealed.
+    /// It must stop permanently. It is then removed if Postroad created it, and sealed if it was adopted.
     Obsolete,
-    /// It is an original that has ended, and that the engine cannot start.
+    /// It is an adopted container that has exited, and that the engine can no longer start.
     Sealed,
 }
 
@@ -138,12 +138,13 @@ impl Disposition {
 #[derive(Debug, Default)]
 pub(super) struct ServiceRecord {
     pub(super) progress: Progress,
-    /// Whether the replica's current version started it. That version is not proven until the service works.
+    /// Whether the replica's current version started this service. If so, the version is not proven until the service
+    /// works.
     pub(super) is_on_trial: bool,
-    /// Whether it was already unhealthy before the version that started it.
+    /// Whether it was already unhealthy before the update that restarted it. If so, the update is not blamed.
     pub(super) is_exempt: bool,
-    /// Whether it gets a container even if it has finished, so that `docker start` can run it again. This applies once
-    /// in a new replica, whose images are known to be present.
+    /// Whether a container is created for it even if it has finished, so that `docker start` can run it again. This is
+    /// done only once, when a new replica starts, because the images are known to be present then.
     pub(super) may_get_idle_container: bool,
     /// The number of consecutive starts that were rejected or quickly followed by an exit.
     pub(super) failures: u32,
@@ -158,7 +159,8 @@ pub(super) struct ServiceRecord {
     pub(super) has_passed: bool,
     /// When the start period of its new containers began during the overlap.
     pub(super) unready_since: Option<MonotonicTime>,
-    /// Whether the project failed with its new containers, which then get no more connections in this version.
+    /// Whether the project failed while this service's new containers had the traffic. If so, those containers get no
+    /// more connections until the next update.
     pub(super) is_rejected: bool,
     /// Whether it is a server that an update has taken down, and that is not listening again yet.
     pub(super) awaits_listener: bool,
@@ -175,7 +177,7 @@ impl ServiceRecord {
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) enum Progress {
-    /// It waits for its first start, and so for the services that it needs.
+    /// It has not started yet. Its first start waits for its dependencies.
     #[default]
     Unstarted,
     /// It is running or will restart. As in Docker, a restart does not wait for other services.

@@ -20,7 +20,7 @@ use crate::ports::{
 /// How long services may wait for each other. It allows for a migration, and ends before a rollout counts as stalled.
 pub(super) const ORDER_MAX: Duration = Duration::from_mins(10);
 
-/// The reason shown for an update that no service is blocking.
+/// The reason shown for an update that is not waiting for any particular service.
 pub(super) const OUTDATED_STOP: &str = "its outdated services are being stopped";
 
 impl Services {
@@ -30,7 +30,8 @@ impl Services {
         let Some(other) = self.service(&need.service) else { return Ok(true) };
         let Some(record) = self.service_records.get(&need.service) else { return Ok(true) };
         if self.stopped.contains_key(&other.name) {
-            // Docker would start a server after a reboot too. A migration must not run without its database.
+            // A stopped dependency does not block a server, because Docker would also start the server after a reboot.
+            // It does block a one-off, because a migration must not run without its database.
             return Ok(need.condition != Condition::Completed && !service.is_one_off);
         }
         if record.progress == Progress::DoneEarlier || self.desired(&other.name).next().is_none() {
@@ -38,8 +39,8 @@ impl Services {
         }
         let mut is_met = true;
         for container in self.desired(&other.name) {
-            // The waiting service has run alongside this container before, and a rollback must be able to start it
-            // again.
+            // Ignore a failed condition on a running container that is not on trial. The waiting service has run
+            // alongside that container before, and a rollback must be able to start it again.
             let has_run_before = !record.is_on_trial && container.pid().is_some();
             match need.condition.is_met(container) {
                 Ok(false) => is_met = false,
@@ -86,7 +87,7 @@ impl Services {
         }
         let Some(awaited) = awaited else { return self.awaits_command(name).then_some(StartBlocker::Command) };
         let waits = format!("the service {name} is waiting for {awaited}");
-        // The command has its own timeout.
+        // Waiting for the pre-rollout command does not count toward `ORDER_MAX`, because it has its own timeout.
         let is_behind_command = self.dependencies(name).iter().any(|other| self.awaits_command(other));
         if is_behind_command || now.duration_since(self.began) < ORDER_MAX {
             return Some(StartBlocker::Waiting(waits));
@@ -104,7 +105,7 @@ impl Services {
         let name = &service.name;
         let record = self.service_records.get(name)?;
         if let Some(why) = self.why_stopped(name) {
-            // A project without a main service is checked by the others meanwhile.
+            // Only a stopped main service delays the check. Without a main service, the running services are checked.
             return self.is_main(name).then_some(StartBlocker::Waiting(why));
         }
         if self.desired(name).any(|container| self.lifecycle(container) == Lifecycle::Recovering) {
@@ -189,7 +190,7 @@ impl Services {
         container.pid().is_some() && is_healthy && stays && !self.timing.awaits_command
     }
 
-    /// Whether a container of a service is still to be stopped or removed.
+    /// Whether a service has a container that still has to be stopped or removed.
     pub(in super::super) fn is_outgoing(&self, service: &str) -> bool {
         self.containers.iter().any(|container| container.service == service && self.has_name_conflict(container))
     }
@@ -254,10 +255,10 @@ impl Services {
         if let Some(container) = self.desired(name).find(|container| self.rename_at(container).is_some()) {
             state = format!("{state}{}{}", ServiceReport::NAME_IS_TAKEN, container.wanted_name);
         }
-        // The report has a separate field for the name.
+        // Strip the service's name from the message, because the report has a separate field for it.
         let subjects = [format!("its service {name} "), format!("the service {name} ")];
         let state = subjects.iter().find_map(|subject| state.strip_prefix(subject)).unwrap_or(&state);
-        // The warning ends with a command, which must not be truncated.
+        // Omit the warning if it does not fit, because it ends with a command that must not be truncated.
         let warned = record.foreign_warning.as_ref().map(|warning| format!("{state}; {warning}"));
         let state = warned.as_deref().filter(|warned| warned.len() <= SERVICE_STATE_BYTES_MAX).unwrap_or(state);
         Some(ServiceReport {
@@ -291,7 +292,7 @@ impl Services {
                 ..ProjectStatus::default()
             };
         }
-        // Without a main service, the workload's check waits for all of them.
+        // If there is no main service, the workload's health check waits for all services.
         let mut checked = self.all.iter().filter(|service| self.main.is_none() || self.is_main(&service.name));
         let blocker = checked.find_map(|service| self.delay(now, service));
         let unsettled = self.unsettled(now);
@@ -318,7 +319,7 @@ impl Services {
     }
 }
 
-/// Whether a service meets a condition without a container to show for it. Its container may not have been created yet,
+/// Evaluates a `depends_on` condition for a service that has no container. The container may not have been created yet,
 /// may have been pruned, or may have run in an earlier replica.
 fn is_met_without_container(condition: Condition, service: &Service, record: &ServiceRecord) -> Result<bool, String> {
     if service.scale == 0 || (condition == Condition::Started && record.progress.has_started()) {

@@ -2,10 +2,10 @@
 //!
 //! 1. Announce the services' addresses to the containers, if an overlap changed them.
 //! 2. Stop the containers that are obsolete and drained, or that must restart.
-//! 3. Remove the obsolete clones, and then seal each obsolete original.
+//! 3. Remove the obsolete containers that Postroad created, and then seal each obsolete adopted container.
 //! 4. Create the missing containers.
-//! 5. Give the clones their names.
-//! 6. Start the containers whose dependencies are met, and whose services have no foreign container that may run.
+//! 5. Rename the new containers to the names that Compose would give them.
+//! 6. Start the containers whose dependencies are met, unless a foreign container of the same service may run.
 //! 7. Sleep until a backoff or timeout expires.
 
 use std::{collections::BTreeSet, time::Duration};
@@ -50,7 +50,7 @@ impl Services {
         Step::Rest(self.wake_at(now))
     }
 
-    /// A container stops only after the containers that need it.
+    /// The next containers to stop. Dependents are stopped before their dependencies.
     fn due_stop(&self, now: MonotonicTime) -> Option<Step> {
         let due: Vec<&Container> = self.containers.iter().filter(|container| self.must_stop(now, container)).collect();
         if due.is_empty() {
@@ -101,7 +101,7 @@ impl Services {
                 (!record.progress.is_done() || record.may_get_idle_container) && now >= record.not_before
             });
             let lacking = service.scale.saturating_sub(self.desired(name).count());
-            // A service never has containers of three versions.
+            // Wait until obsolete containers are gone, so that a service never has containers of three versions.
             if is_due && lacking > 0 && !self.is_outgoing(name) && !self.stays_removed(now, name) {
                 let originals = self.desired(name).filter(|container| self.is_original(container)).count();
                 part.counts.insert(name.clone(), service.scale - originals);
@@ -168,14 +168,14 @@ impl Services {
     /// When a container's current state times out.
     fn time_limit(&self, container: &Container) -> Option<MonotonicTime> {
         match self.lifecycle(container) {
-            // It has waited too long for the services that it needs.
+            // At this time, the wait for its dependencies times out.
             Lifecycle::Unobserved => Some(self.began.saturating_add(ORDER_MAX)),
             Lifecycle::Running(uptime) => {
                 if let Some(since) = uptime.unhealthy_since {
-                    // It must be restarted then.
+                    // At this time, it has been unhealthy for too long and must be restarted.
                     return Some(since.saturating_add(self.timing.patience));
                 }
-                // The fault of its service is cleared then.
+                // If its service has a fault, the fault is cleared once the container has run steadily.
                 let record = self.service_records.get(&container.service)?;
                 record.fault.is_some().then_some(uptime.steady_from())
             }

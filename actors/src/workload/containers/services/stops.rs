@@ -9,13 +9,13 @@
 //! | a shutdown, with the policy `no` | it is started or changed |
 //!
 //! `docker compose down` stops each container before it removes it, and so counts as a stop. `docker rm --force` does
-//! not. A stop that Compose makes to replace a container does not last (`foreign`).
+//! not. If Compose stops a container only to replace it, the service is started again (see `foreign`).
 //!
-//! During an overlap, the old containers have the service's names. Stopping them therefore also stops their successors,
-//! until one of them is started again.
+//! During an overlap, the old containers have the names that the user knows. Stopping them therefore also stops the new
+//! containers, until one of the old containers is started again.
 //!
-//! Both kinds of stop are also cleared when a replica ends, if the node told it to stop or its containers do not
-//! outlast it (`notes`).
+//! Both kinds of stop are also cleared when a replica ends, if the node told it to stop or its containers are not
+//! persistent (see `notes`).
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -31,8 +31,8 @@ use crate::ports::{
     services::{ExitCause, RestartPolicy, Stopped},
 };
 
-/// How long after a removal a stopped service gets a new container. `docker compose down` removes the next service
-/// within this time, even if that service takes the default stop timeout.
+/// How long to wait before recreating the removed container of a stopped service. If `docker compose down` is running,
+/// it removes the next service within this time, even if that service takes the default stop timeout.
 const RECREATE_DELAY: Duration = Duration::from_secs(15);
 
 pub(super) const fn has_exited(container: &Container) -> bool {
@@ -63,7 +63,7 @@ impl Services {
         exits
     }
 
-    /// The containers that were to stay, and are missing from a fresh list.
+    /// The desired containers that are missing from a fresh list.
     pub(super) fn removed_from(&self, containers: &[Container]) -> Vec<Container> {
         let is_removed = |known: &&Container| {
             self.disposition(known) == Disposition::Desired
@@ -92,8 +92,9 @@ impl Services {
         }
     }
 
-    /// Whether a stopped service gets no new container for now. It needs one for `docker start` after a prune, but a
-    /// project that was taken down stays without containers, because creating one may write to an empty volume.
+    /// Whether to hold off recreating the removed container of a manually stopped service. After a prune, the container
+    /// is recreated so that `docker start` works. After `docker compose down` it is not, because creating a container
+    /// may write to an empty volume.
     pub(super) fn stays_removed(&self, now: MonotonicTime, service: &str) -> bool {
         let is_removed = self.stopped.get(service).is_some_and(|stopped| stopped.is_by_hand)
             && self.desired(service).chain(self.old_containers(service)).next().is_none();
@@ -121,8 +122,8 @@ impl Services {
         self.stopped.remove(service);
     }
 
-    /// A deploy starts a project that was taken down, as `docker compose up` would. Otherwise, only the changed
-    /// services would run.
+    /// Lets a deploy start all services of a project that was taken down, as `docker compose up` would. Otherwise, only
+    /// the changed services would run.
     pub(super) fn clear_stops_for_deploy(&mut self) {
         if self.timing.is_deploying && !self.containers.iter().any(may_run) {
             self.stopped.retain(|_, stopped| !stopped.is_by_hand);
@@ -197,7 +198,8 @@ impl Services {
         self.stopped.insert(name.to_owned(), stopped);
     }
 
-    /// The stop is recorded with the old settings, so it ends when the container starts, and survives a rollback.
+    /// Records a manual stop of an old container during an overlap. The stop is stored with the old settings, so it
+    /// survives a rollback and is cleared when that container is started again.
     fn keep_old_stopped(&mut self, container: &Container) {
         self.interrupted.insert(container.id.clone(), container.run.clone());
         let Some(record) = self.container_records.get(&container.id) else { return };

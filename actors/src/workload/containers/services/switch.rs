@@ -7,7 +7,7 @@
 //! |---|---|
 //! | has its own health check | that check has passed |
 //! | is the main service | the workload's check has passed |
-//! | has neither such a check nor the workload's port | it listens on the same ports as its old containers |
+//! | has no health check and does not serve the workload's port | it listens on the same ports as its old containers |
 
 use std::{collections::BTreeSet, time::Duration};
 
@@ -38,7 +38,7 @@ impl Services {
     fn choose_active(&mut self, now: MonotonicTime, service: &Service) {
         let name = &service.name;
         if self.has_old_containers(name) {
-            // The previous worker may have started the trial.
+            // Old containers imply a trial. Set the flag again, because the previous worker may have started the trial.
             self.service_record(name).is_on_trial = true;
         }
         if self.unhealthy_reason(service).is_some() {
@@ -59,7 +59,7 @@ impl Services {
         }
     }
 
-    /// Why the desired containers of a service could not keep its connections.
+    /// Why the desired containers of a service are unfit to get its connections, if they are.
     fn unhealthy_reason(&self, service: &Service) -> Option<String> {
         let name = &service.name;
         if let Some(reason) = self.problem(service) {
@@ -103,7 +103,7 @@ impl Services {
         self.is_main(service) && self.service_records.get(service).is_some_and(|record| !record.has_passed)
     }
 
-    /// A port on which an old container of a service listens, and a desired one does not.
+    /// A port that an old container of the service listens on, but a new container does not.
     fn find_unresponsive_port(&self, service: &str) -> Option<u16> {
         let none = BTreeSet::new();
         for former in self.old_containers(service) {
@@ -122,7 +122,8 @@ impl Services {
     fn note_unready(&mut self, now: MonotonicTime, service: &str, reason: &str) {
         let chosen = self.timing.start_period;
         let period = chosen.unwrap_or_else(|| Duration::from_secs(START_PERIOD_SECONDS.into()));
-        // Both checks have their own timeouts.
+        // The start period is not enforced here while a health check is pending, because checks have their own
+        // timeouts.
         let is_checked = self.awaits_workload_check(service) || (self.awaits_own_check(service) && chosen.is_none());
         let has_time = is_checked || self.stopped_manually().is_some();
         let record = self.service_record(service);
@@ -173,8 +174,9 @@ impl Services {
         }
     }
 
-    /// Switches all services on trial back to their old containers after the workload's check has failed. Returns
-    /// whether no further action is needed, because the main service may only have been passing on their errors.
+    /// Switches all services on trial back to their old containers after the workload's check has failed. Returns true
+    /// if the main service does not need a restart, because it is unchanged and may only have been passing on the
+    /// errors of a service that was switched back.
     pub(super) fn fall_back(&mut self, now: MonotonicTime) -> bool {
         let mut has_rejected = false;
         let mut has_new_main = false;
@@ -190,8 +192,8 @@ impl Services {
         has_rejected && !has_new_main
     }
 
-    /// Takes the connections away from a service's new containers for the rest of this version. Returns false unless
-    /// they had the connections and old containers are standing by.
+    /// Switches a service back to its old containers until the next update. Does nothing and returns false unless the
+    /// new containers have the connections and old containers are on standby.
     pub(super) fn reject(&mut self, now: MonotonicTime, service: &str) -> bool {
         if !self.is_switched(service) || !self.has_old_containers(service) {
             return false;

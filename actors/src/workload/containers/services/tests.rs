@@ -16,7 +16,7 @@ use crate::ports::{
     services::{Condition, Endpoint, ExitCause, Need, RestartPolicy, StartBlocker},
 };
 
-/// A container's id is its service and a number.
+/// A project on the fake engine. Each container ID is the service name followed by a number.
 #[derive(Default)]
 struct Bench {
     services: Services,

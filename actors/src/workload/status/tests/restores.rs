@@ -1,4 +1,4 @@
-//! Tests of what is shown of earlier copies, backups and restores, and of their problems.
+//! Tests of the status and problems of earlier copies, backups and restores.
 
 use postroad_api::status::{problem::Problem, workload::backup::BackupFault};
 use postroad_cluster::{
@@ -18,7 +18,7 @@ use crate::{problem::ProblemCollector, workload::problems};
 const HOUR_MS: u64 = 3_600_000;
 const NOW: WallTime = WallTime(100 * HOUR_MS);
 
-/// The workload has its data on node 1, and node 2 stands by.
+/// The workload's data is on node 1, and node 2 is the standby.
 fn with_standby() -> ClusterState {
     let mut state = with_members(Wanted::Running);
     let record = record_in(&mut state);
@@ -34,7 +34,7 @@ fn record_in(state: &mut ClusterState) -> &mut WorkloadRecord {
     state.workloads.workloads.get_mut(&api()).expect("the workload exists")
 }
 
-/// The reports of the nodes 1 to 3, of which none runs a replica.
+/// The reports of nodes 1 to 3, without any running replica.
 fn reports(archivists: Vec<(u64, ArchivistReport)>) -> BTreeMap<NodeId, FleetReport> {
     let mut reports: BTreeMap<_, _> = (1..=3).map(|node| (NodeId(node), report(None, None))).collect();
     for (node, archivist) in archivists {
@@ -198,7 +198,7 @@ fn a_restore_that_was_cancelled_after_its_last_write_counts_as_done() {
     }
 }
 
-/// Backups that were turned on so many hours ago.
+/// A state in which backups were enabled `hours` ago.
 fn with_backups(hours: u64) -> ClusterState {
     let mut state = with_standby();
     let sealed = Sealed { key: SecretKeyId(1), ciphertext: Ciphertext::default() };

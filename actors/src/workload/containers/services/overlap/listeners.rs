@@ -1,7 +1,7 @@
 //! Tracks what the containers of a service listen on while an update replaces them.
 //!
-//! A server behind the main service is down from the stop of its old container until its new container listens. The
-//! errors in that time say nothing about the new version, so the update is judged only afterward.
+//! When a backend of the main service is replaced, it is down from when its old container stops until its new container
+//! listens. Errors in that time say nothing about the new version, so the update is evaluated only afterward.
 //!
 //! Overlapping containers may bind a Unix socket to the same path in a shared volume. Each replaces the other's file
 //! when it starts, and may delete the file when it stops. Only a new `bind` restores the file, so the container that
@@ -41,14 +41,16 @@ impl Services {
         let mut sockets = BTreeMap::new();
         for UnixListener { id, path, file } in listeners {
             let inode = known.and_then(|known| known.get(&id)).map_or(file, |socket| socket.inode);
-            // A file that was never seen may have been deleted by its own program, or by the other version.
+            // If the socket's file was already missing when it was first seen, its own program may have deleted it.
+            // Track it only if the service has a known socket at that path, because then the other version may have.
             if inode.is_some() || self.has_socket_at(&container.service, &path) {
                 sockets.insert(id, SocketFile { path, inode, is_lost: file.is_none() || file != inode });
             }
         }
         let Some(record) = self.container_records.get_mut(&container.id) else { return };
         record.is_listening = is_listening;
-        // A stopped container keeps its paths, because it may have deleted a file that another container just created.
+        // Keep the last known paths of a stopped container, because on exit it may have deleted a socket file that
+        // another container just created.
         if container.pid().is_some() {
             record.sockets = sockets;
         }
@@ -67,7 +69,8 @@ impl Services {
         self.container_records.get(&container.id).is_some_and(|record| record.is_listening)
     }
 
-    /// The IDs of a service's desired containers that listen on a path which no longer leads to any of them.
+    /// The IDs of a service's desired containers that are unreachable on a Unix socket, because the socket file was
+    /// deleted or now belongs to a container of another version.
     pub(super) fn cut_off_containers(&self, service: &str) -> Vec<String> {
         let running =
             || self.desired(service).filter(|container| matches!(self.lifecycle(container), Lifecycle::Running(_)));
@@ -108,7 +111,8 @@ impl Services {
         !cut_off.is_empty()
     }
 
-    /// The containers of a server behind the main service that must stop, unless older containers serve in their place.
+    /// The listening containers of a backend service that an update must stop. Empty if the service has old containers
+    /// that keep serving in the meantime.
     fn outgoing_servers<'a>(&'a self, service: &'a Service) -> impl Iterator<Item = &'a Container> {
         let name = &service.name;
         let is_backend =
@@ -121,7 +125,7 @@ impl Services {
         })
     }
 
-    /// Whether a service is not listening yet, and has neither failed nor run out of time.
+    /// Whether to keep waiting for a service to listen: it is not listening yet, and has neither failed nor timed out.
     fn may_still_start(&self, now: MonotonicTime, service: &Service) -> bool {
         let name = &service.name;
         let limit = self.timing.start_period.unwrap_or(LISTEN_TIMEOUT);

@@ -40,7 +40,7 @@ impl Bench {
         bench
     }
 
-    /// The program of a stopped container exits with 0, as a server does on its stop signal.
+    /// Stops a service's container from outside. It exits with status 0, as a server does on its stop signal.
     pub(super) fn interrupt(&mut self, service: &str, cause: ExitCause) -> &mut Self {
         let id = self.exit(service, 0).newest(service).id.clone();
         self.causes.insert(id, cause);
@@ -58,7 +58,7 @@ impl Bench {
         reports.into_iter().find(|report| report.name == service).unwrap().state
     }
 
-    /// Continues with only the containers and the host's notes.
+    /// Simulates a restart, which keeps only the containers and the host's notes.
     pub(super) fn after(&mut self, end: End) -> &mut Self {
         let mut notes = self.services.notes(Epoch(1), "").unwrap();
         notes.was_told_to_stop = end == End::Order;

@@ -8,7 +8,8 @@ use crate::ports::services::UnixListener;
 const TRIAL: u64 = 60;
 const DRAIN: u64 = 5;
 
-/// The main service `web` is a proxy that restarts with `app`. The named service has the key, and is at its version.
+/// The main service `web` is a proxy that restarts with `app`. The service `name` requests overlapping updates, and its
+/// settings depend on `version`.
 fn site(name: &str, version: u32) -> Vec<Service> {
     let web = Service { follows: vec!["app".to_owned()], ..service("web", &[]) };
     let mut all = vec![service("app", &[]), web];
