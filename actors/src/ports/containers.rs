@@ -32,16 +32,16 @@ pub struct ContainerSetup {
     /// The decrypted definition of a clone or of a Compose project.
     pub definition: Option<Definition>,
     pub links: ReplicaLinks,
-    /// The workload's original, if it is on this host. The original is the replica while it is running and the node is
-    /// instructed to take it over.
+    /// The workload's original (its adopted container or project), if it is on this host. If it is still running and
+    /// the node is told to take it over, it becomes the replica.
     pub original: Option<OriginalView>,
-    /// The decrypted definitions of everything that this host prepares, whose fixed subnets must stay free.
+    /// The decrypted definitions of all workloads that this host prepares. New networks must avoid their fixed subnets.
     #[doc(hidden)]
     pub neighbors: Vec<Definition>,
     #[doc(hidden)]
     pub data: DataSetup,
-    /// Whether the cluster is at format level 4, so that no node can roll back to a release that is unaware of
-    /// resources that outlast a replica.
+    /// Whether the cluster has reached format level 4. From that level on, nodes cannot roll back to a release that
+    /// does not know about persistent containers and networks.
     #[doc(hidden)]
     pub has_level_4: bool,
     #[doc(hidden)]
@@ -53,7 +53,7 @@ pub struct ContainerSetup {
 
 /// The containers of one replica.
 pub trait ContainerHandle: Send + Sync {
-    /// Whether the replica is the workload's original, or may turn out to be.
+    /// Whether the replica runs the workload's adopted containers, or may still take them over.
     fn is_original(&self) -> bool;
 
     /// Why the engine has not started the replica yet, while the start is being retried.
@@ -110,7 +110,7 @@ pub trait ContainerHandle: Send + Sync {
     #[doc(hidden)]
     fn set_timing(&self, _timing: Timing) {}
 
-    /// Never completes for a replica without individually restarting services.
+    /// Waits for the next change to the services. Never completes unless the replica's services restart individually.
     #[doc(hidden)]
     fn news(&self) -> NewsFuture {
         Box::pin(std::future::pending())

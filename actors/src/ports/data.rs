@@ -20,16 +20,17 @@ pub trait DataHost: Send + Sync + fmt::Debug + 'static {
     /// The workloads for which this host has a record or earlier copies.
     fn recorded(&self) -> Pending<Result<Vec<Name>, String>>;
 
-    /// Opens the data within a bounded time. A missing root is reported by its `about`. The engine is not needed if
-    /// there are no roots. Each root is named by the `Display` text of its [`DataRoot`].
+    /// Opens the data within a bounded time. A missing root is not an error here, and shows up in that root's `about`
+    /// result instead. The engine is not needed if there are no roots. Each root is named by the `Display` text of its
+    /// [`DataRoot`].
     fn open(&self, wanted: DataRequest) -> Pending<Result<OpenData, Error>>;
 
     /// Opens the data for a copy into the workload's scratch directory, which it empties first.
     fn open_stage(&self, wanted: DataRequest) -> Pending<Result<Stage, Error>>;
 
-    /// Opens a directory on this host instead of the data, using the workload's own copier directory. Each root is a
-    /// path below it that does not exist yet. Rejects a directory that contains files, or that belongs to the system or
-    /// the node.
+    /// Opens a directory on this host as a stand-in for the data, using the workload's own copier directory. Each root
+    /// maps to a path below `directory` that does not exist yet. Rejects a directory that contains files, or that
+    /// belongs to the system or the node.
     fn open_directory(&self, wanted: DataRequest, directory: String) -> Pending<Result<Arc<dyn Files>, Error>>;
 
     /// Deletes what a backup or restore left in the workload's scratch directory.

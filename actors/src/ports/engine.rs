@@ -1,5 +1,5 @@
-//! The port for a host's container engine. No response from an engine proves that a replica has stopped. Only the
-//! [`Fence`](super::fence::Fence) does.
+//! The port for a host's container engine. A response from the engine never proves that a replica has stopped. Only the
+//! [`Fence`](super::fence::Fence) can prove that.
 
 use std::{collections::BTreeSet, fmt, future::Future, pin::Pin, sync::Arc, time::Duration};
 
@@ -41,7 +41,7 @@ pub trait Engine: Send + Sync + fmt::Debug + 'static {
     /// Describes the container or project that matches the query, with everything needed to adopt it. Changes nothing.
     fn describe(&self, query: OriginalQuery) -> EngineFuture<Option<Description>>;
 
-    /// Lists the running containers that no node created, excluding Compose one-offs.
+    /// Lists the running containers that were not created by a Postroad node, excluding Compose one-offs.
     #[doc(hidden)]
     fn list_running(&self) -> EngineFuture<Vec<RunningContainer>> {
         Box::pin(std::future::ready(Err(EngineError::refused("this engine does not support listing containers"))))
@@ -82,7 +82,8 @@ pub trait Engine: Send + Sync + fmt::Debug + 'static {
     /// Without peers, nothing is pulled and an absent image is reported as missing.
     fn prepare(&self, plan: Arc<ContainerPlan>, peers: Option<Arc<dyn ImagePeers>>) -> EngineFuture<()>;
 
-    /// Creates those containers of a replica that do not exist yet. Each mounts the gate, and has no restart policy.
+    /// Creates those containers of a replica that do not exist yet. Each mounts the [`Gate`] directory, and has no
+    /// restart policy.
     fn create(&self, plan: Arc<ContainerPlan>, epoch: Epoch, gate: Gate) -> EngineFuture<()>;
 
     /// Starts those containers of a replica that have never been started.
@@ -109,7 +110,7 @@ pub trait Engine: Send + Sync + fmt::Debug + 'static {
     /// The replicas of this node that have containers or networks on the engine, in whatever state.
     fn replicas(&self) -> EngineFuture<Vec<ReplicaId>>;
 
-    /// Removes the containers and networks that were created for a replica. An original is never among them.
+    /// Removes the containers and networks that were created for a replica. Adopted containers are never removed.
     fn remove(&self, replica: ReplicaId) -> EngineFuture<()>;
 
     /// Sets a container's restart policy, in the syntax of `docker update --restart`, without affecting its process.
@@ -155,8 +156,8 @@ pub trait Engine: Send + Sync + fmt::Debug + 'static {
 
 /// Sockets inside the network namespaces of a replica's containers. No call waits for the engine.
 pub trait ReplicaNetwork: Send + Sync + fmt::Debug {
-    /// Announces that containers are about to start in the gate's cgroup. Listeners must exist before their programs
-    /// run.
+    /// Announces that containers are about to start in the gate's cgroup. This lets the network open the listeners for
+    /// links before the containers' programs run.
     fn expect(&self, gate: &Gate);
 
     /// Reports the currently running containers. Called again after every inspection.
@@ -279,7 +280,7 @@ pub struct ReplicaId {
 }
 
 impl ReplicaId {
-    /// The ID for the resources that a project keeps on a host across replicas. No replica has this epoch.
+    /// The ID for a project's persistent resources, which stay on a host across replicas. Its epoch is reserved.
     #[doc(hidden)]
     #[must_use]
     pub const fn lasting(workload: Name) -> Self {
@@ -306,12 +307,13 @@ pub struct ContainerPlan {
     /// Like `hosts`, for the links that have an alias.
     #[doc(hidden)]
     pub aliases: Vec<(String, std::net::IpAddr)>,
-    /// The decrypted definitions of everything that this host prepares, whose fixed subnets must stay free.
+    /// The decrypted definitions of all workloads that this host prepares. New networks must avoid their fixed subnets.
     #[doc(hidden)]
     pub neighbors: Vec<Definition>,
-    /// Whether the containers replace an original on its own host, and therefore publish its ports.
+    /// Whether the containers replace adopted containers on the same host, and therefore publish the same ports.
     pub has_original: bool,
-    /// The workload's original, if that is on this host. The clones of a project join its networks.
+    /// The workload's adopted container or project, if it is on this host. A project's new containers join its
+    /// networks.
     #[doc(hidden)]
     pub original: Option<Original>,
     #[doc(hidden)]
@@ -324,11 +326,12 @@ pub struct ContainerPlan {
 pub struct DataSetup {
     /// Whether another host owns the data, so that this host has at most a copy.
     pub is_standby: bool,
-    /// The workload's original, on any host.
+    /// The workload's adopted container or project, regardless of which host it is on.
     pub original: Option<Original>,
 }
 
-/// The location that the fence assigns to a replica's containers. They cannot start once the fence has closed the gate.
+/// The directory and cgroup that the fence assigns to a replica's containers. The keeper *closes the gate* by removing
+/// the directory, after which the containers cannot start.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Gate {
     /// The directory that every container mounts. It holds the files of the replica's secrets.
@@ -343,7 +346,7 @@ pub struct Gate {
 #[doc(hidden)]
 #[derive(Clone, Debug)]
 pub struct OneOffContainer {
-    /// An epoch that no replica has.
+    /// Identifies the container. It comes from a range of epochs that replicas never use.
     pub name: Epoch,
     /// The value of `POSTROAD_EPOCH` for the command.
     pub epoch: Epoch,
@@ -396,7 +399,7 @@ pub struct Container {
     /// Its last start time, as the engine formats it. This distinguishes its runs.
     #[doc(hidden)]
     pub run: String,
-    /// The cgroup parent of its gate, if it outlasts its replica.
+    /// Its cgroup parent if it is persistent (reused by later replicas), and otherwise empty.
     #[doc(hidden)]
     pub lasting_gate: String,
     /// The name that Compose would give it, if Postroad created it with Compose's labels.
@@ -418,7 +421,7 @@ pub enum ContainerState {
     #[default]
     Created,
     Running {
-        /// The host PID of its first process.
+        /// The host PID of its init process.
         pid: u32,
     },
     Exited {
@@ -430,7 +433,7 @@ pub enum ContainerState {
 }
 
 impl Container {
-    /// Its first process, if it runs.
+    /// The host PID of its init process, if it is running.
     #[must_use]
     pub const fn pid(&self) -> Option<u32> {
         if let ContainerState::Running { pid } = self.state { Some(pid) } else { None }

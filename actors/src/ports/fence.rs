@@ -1,5 +1,10 @@
 //! The port for container fencing. A keeper (a watchdog process) talks only to the kernel. It therefore stops a replica
 //! by its deadline and proves that it is gone, even if the engine hangs or this node is no longer running.
+//!
+//! A keeper *holds* the containers that it supervises. Containers that Postroad creates must mount the keeper's *gate*
+//! directory, and cannot start once the keeper has closed the gate by removing that directory. An *original* (an
+//! adopted container or project) has no such mount, so it is *sealed* instead: an empty, frozen cgroup keeps the engine
+//! from starting it.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -29,25 +34,25 @@ pub trait Fence: Send + Sync + fmt::Debug + 'static {
     /// Why this host cannot fence containers, with a next step. `None` if it can.
     fn obstacle(&self) -> Option<String>;
 
-    /// Starts a keeper. On success, the keeper has recorded the replica and opened its gate. On failure, nothing is
-    /// left behind, and the error is the replica's exit result.
+    /// Starts a keeper. On success, the keeper has recorded the replica and created its gate directory. On failure,
+    /// nothing is left behind, and the error is the replica's exit result.
     fn open(&self, start: FenceStart) -> OpenFuture;
 
     /// Finds the replicas left by an earlier run of the node, and renews all seals. A replica whose keeper is dead is
     /// killed, and is reported as ended once that is proven. Called once, before any keeper is started.
     fn find(&self) -> FindFencesFuture;
 
-    /// Prevents the engine from starting the original that a keeper held for this workload, even after a reboot. Fails
-    /// until the engine has removed the original's cgroups. Succeeds if no original was held.
+    /// Prevents the engine from starting this workload's adopted containers, even after a reboot. Fails until the
+    /// engine has removed their cgroups. Does nothing and succeeds if a keeper never supervised them.
     fn seal(&self, workload: &Name) -> OutcomeFuture;
 
-    /// Like `seal`, for one container of the original. Success proves that the container has exited.
+    /// Like `seal`, for one adopted container. Success proves that the container has exited.
     #[doc(hidden)]
     fn seal_container(&self, workload: &Name, _container: &str) -> OutcomeFuture {
         self.seal(workload)
     }
 
-    /// Removes the seal of one container of the original, if it has one. A keeper must hold that container's cgroup.
+    /// Removes the seal of one adopted container, if it has one. A keeper must be supervising that container's cgroup.
     #[doc(hidden)]
     fn unseal_container(&self, _workload: &Name, _container: &str) -> OutcomeFuture {
         Box::pin(std::future::ready(Ok(())))
@@ -56,7 +61,8 @@ pub trait Fence: Send + Sync + fmt::Debug + 'static {
     /// Removes the seal, if there is one, and forgets the original.
     fn unseal(&self, workload: &Name) -> OutcomeFuture;
 
-    /// The workloads whose originals were held and have not been unsealed since.
+    /// The workloads whose adopted containers a keeper has supervised, and for which `unseal` has not been called
+    /// since.
     fn originals(&self) -> Vec<Name>;
 }
 
@@ -77,7 +83,7 @@ pub struct FenceStart {
 /// What a keeper supervises.
 #[derive(Clone, Debug)]
 pub enum FenceSubject {
-    /// Containers that will be created behind a gate, in one cgroup.
+    /// Containers that have yet to be created. They will mount the gate directory and share one cgroup.
     Gated {
         cgroup_driver: CgroupDriver,
         /// The limits of all containers together.
@@ -88,8 +94,8 @@ pub enum FenceSubject {
     /// Containers that are already running, each in its own cgroup. The keeper either takes over all of them, or fails
     /// without affecting any.
     Original(Vec<FirstProcess>),
-    /// The services of a project, which may include both gated containers and originals. A container exit does not end
-    /// the replica.
+    /// The services of a project, which may include both new and adopted containers. A container exit does not end the
+    /// replica.
     #[doc(hidden)]
     Project {
         cgroup_driver: CgroupDriver,
@@ -101,22 +107,23 @@ pub enum FenceSubject {
     },
 }
 
-/// The state that a project's keeper holds. Fields may only be added, and each needs a default.
+/// The state that a project's keeper stores for the node. Fields may only be added, and each needs a default.
 #[doc(hidden)]
 #[derive(Clone, Debug, Default, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 #[serde(default)]
 pub struct HeldProject {
-    /// Identifies the limits, the tie and the secrets with which the keeper was started.
+    /// Identifies the settings that the keeper was started with: the limits, the secrets, and whether the containers
+    /// are killed when the keeper dies.
     pub terms: String,
-    /// The ids of the adopted containers. The keeper also holds the cgroups of those that have stopped.
+    /// The IDs of the adopted containers. The keeper also supervises the cgroups of those that have stopped.
     pub originals: Vec<String>,
     /// The digest of each service's settings at the takeover.
     pub adopted: BTreeMap<String, String>,
-    /// The ids of the containers whose first processes run.
+    /// The IDs of the containers whose init process is running.
     pub running: Vec<String>,
     pub is_stopping: bool,
-    /// Non-empty if the containers outlast the replica. Successive keepers with the same value use the same gate and
-    /// cgroup.
+    /// Non-empty if the containers are persistent. Successive keepers with the same value use the same gate directory
+    /// and cgroup, and can therefore reuse the containers.
     pub lasting: String,
     /// Whether the networks belong to the project, and not to the replica.
     pub has_project_networks: bool,
@@ -134,7 +141,7 @@ pub struct StopRule {
     pub grace: Option<Duration>,
 }
 
-/// The first process of a running container.
+/// The init process of a running container.
 #[derive(Clone, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub struct FirstProcess {
     /// The container's full ID. The keeper rejects a process whose cgroup does not contain this ID.
@@ -150,20 +157,22 @@ pub struct FirstProcess {
 #[derive(Clone, Debug)]
 pub struct FoundFence {
     pub replica: ReplicaId,
-    /// The ids of its containers if it is an original, and otherwise empty.
+    /// The IDs of its containers if they were adopted, and otherwise empty.
     pub original: Vec<String>,
     /// Whether [`FenceHandle::started`] was called. If not, the node stopped in the middle of the start.
     pub is_started: bool,
     pub handle: Arc<dyn FenceHandle>,
 }
 
-/// A keeper. It closes the gate before it sends any stop signal.
+/// A handle to a keeper. The keeper closes the gate before it sends any stop signal, so a stopped container cannot be
+/// started again.
 pub trait FenceHandle: Send + Sync + fmt::Debug {
-    /// The gate, or `None` for an original.
+    /// The gate, or `None` if the keeper supervises only adopted containers.
     fn gate(&self) -> Option<Gate>;
 
-    /// Tells the keeper to watch, signal and tie a container that started behind the gate. This is idempotent. Fails if
-    /// the process has exited or is outside the replica's cgroup.
+    /// Registers a container that was started with this keeper's gate. The keeper then watches and signals it, and ties
+    /// it to itself so that the kernel kills it if the keeper dies. This is idempotent. Fails if the process has exited
+    /// or is outside the replica's cgroup.
     fn hold(&self, process: FirstProcess) -> OutcomeFuture;
 
     /// Like `hold`, for a container of a project. Calling it again changes only the rule.
@@ -184,11 +193,11 @@ pub trait FenceHandle: Send + Sync + fmt::Debug {
         Box::pin(std::future::pending())
     }
 
-    /// Records that all containers have been started and held. An original always counts as started.
+    /// Records that all containers have been started and registered. Adopted containers always count as started.
     fn started(&self) -> OutcomeFuture;
 
-    /// Sends the keeper an order without waiting. Regardless of orders, it stops the replica by its deadline. A keeper
-    /// that holds no process yet has nothing to signal, and kills immediately.
+    /// Sends the keeper an order without waiting. Regardless of orders, it stops the replica by its deadline. If no
+    /// container is registered yet, the keeper cannot send a stop signal, and kills the replica immediately.
     fn order(&self, order: Order);
 
     /// The keeper's latest response to [`Order::Shorten`]. Keepers from earlier releases do not respond.
@@ -197,11 +206,11 @@ pub trait FenceHandle: Send + Sync + fmt::Debug {
         None
     }
 
-    /// Sends a signal to the first process of this container.
+    /// Sends a signal to the init process of this container.
     fn signal(&self, container: String, signal: ProcessSignal) -> OutcomeFuture;
 
-    /// Tells an original's keeper to untie it and exit, leaving the containers running. The replica then ends without a
-    /// failure. Fails once a stop has started, and while a clone is running.
+    /// Tells the keeper to release its adopted containers and exit, leaving them running. The replica then ends without
+    /// a failure. Fails once a stop has started, and while a container that Postroad created is running.
     fn detach(&self) -> OutcomeFuture;
 
     /// Tells the keeper to freeze every process, and completes when they are frozen. The keeper thaws them after

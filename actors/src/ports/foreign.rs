@@ -1,5 +1,5 @@
 //! The port for *foreign* containers: containers that someone else created for a service of a workload's Compose
-//! project, usually with `docker compose up`. They have no gate, and they may mount the service's data.
+//! project, usually with `docker compose up`. They are not fenced by a keeper, and they may mount the service's data.
 
 use std::{collections::BTreeSet, fmt, sync::Arc};
 
@@ -9,7 +9,7 @@ use super::engine::{ContainerPlan, EngineFuture};
 
 /// Finds foreign containers, and prevents them from starting. Every call is idempotent.
 pub trait ForeignEngine: Send + Sync + fmt::Debug {
-    /// Lists the foreign containers in any state, including the workload's originals. Containers from
+    /// Lists the foreign containers in any state, including the workload's adopted containers. Containers from
     /// `docker compose run` are not listed.
     fn list(&self, query: ForeignQuery) -> EngineFuture<Vec<ForeignContainer>>;
 

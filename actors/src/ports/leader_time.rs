@@ -1,7 +1,7 @@
-//! Estimates the latest time that the leader's clock can show, from the issue times of snapshots.
+//! Estimates an upper bound on the leader's clock from the timestamps of snapshots.
 //!
-//! A snapshot is older than it seems if this node, the leader or a control node in between was frozen. One such
-//! snapshot must not make this host's clock look ahead, so the estimate also considers an earlier snapshot.
+//! A snapshot is older than it seems if this node, the leader or a control node in between was frozen. A single delayed
+//! snapshot must not make the local clock appear fast, so the estimate also considers an earlier snapshot.
 
 use std::time::Duration;
 
@@ -13,7 +13,7 @@ const INDEPENDENT_AFTER: Duration = Duration::from_secs(30);
 #[derive(Clone, Copy, Debug)]
 struct Sample {
     at: MonotonicTime,
-    /// The latest possible time of the leader at that moment.
+    /// The upper bound on the leader's clock at `at`.
     latest: WallTime,
 }
 
@@ -26,7 +26,8 @@ pub(super) struct LeaderTime {
 }
 
 impl LeaderTime {
-    /// Records that the leader's time seems to be at most `latest`, and returns the bound that can be trusted.
+    /// Records a snapshot according to which the leader's clock is at most `latest`. Returns that bound, or the bound
+    /// from the earlier sample if it is higher.
     pub(super) fn bound(&mut self, now: MonotonicTime, latest: WallTime) -> WallTime {
         if self.newest.is_none() || now.duration_since(self.period_start) >= INDEPENDENT_AFTER {
             self.earlier = self.newest;

@@ -15,7 +15,7 @@ use tokio::{
 /// The links that the containers of one replica reach by name.
 #[derive(Clone, Debug, Default)]
 pub struct ReplicaLinks {
-    /// The port of each link inside a container. Its address follows from its name there, as in
+    /// The port of each link inside a container. The link's IP address is derived from its name in the container, by
     /// [`postroad_cluster::workload::links::address`].
     pub ports: BTreeMap<Name, u16>,
     /// The alternative names that some links have inside a container.
@@ -69,7 +69,7 @@ impl<T: AsyncRead + AsyncWrite + Send + Unpin> PeerStream for T {}
 
 /// The other hosts that this host may ask for the images of one workload.
 pub trait ImagePeers: Send + Sync + fmt::Debug + 'static {
-    /// Those hosts and their names, reachable hosts first. Only a host itself knows whether it has an image.
+    /// The IDs and names of those hosts, reachable hosts first. Whether a host has an image is known only by asking it.
     fn sources(&self) -> Vec<(NodeId, Name)>;
 
     /// Opens a stream to the driver on one of those hosts, or fails with a readable error within a bounded time.

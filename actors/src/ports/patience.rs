@@ -23,8 +23,8 @@ use postroad_runtime::locks::lock;
 pub(crate) struct Patience {
     clock: Arc<dyn Clock>,
     lateness: Mutex<Lateness>,
-    /// Whether the grace was above zero after the last ping or timer. Circuits ask for the grace at each tick, and this
-    /// flag saves them the lock while there is none.
+    /// Whether the grace was above zero after the last ping or timer. Circuits query the grace at each tick, and this
+    /// flag lets them skip the lock while it is zero.
     may_be_late: AtomicBool,
     retries: Mutex<Retries>,
     /// The earliest time at which overload may be logged again.
@@ -109,7 +109,8 @@ impl Patience {
                     due = extended;
                     continue;
                 }
-                // The process was not scheduled, so the response may already be waiting in its socket.
+                // If the timer fired late, the process was not scheduled and the response may already be in its socket.
+                // Allow time to read it.
                 let overslept = now.duration_since(due);
                 if overslept >= LATENESS_MIN {
                     this.clock.sleep_until(now.saturating_add(overslept.min(CATCH_UP_MAX))).await;

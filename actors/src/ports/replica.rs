@@ -107,18 +107,18 @@ pub trait ContainerDriver: ReplicaRunner {
     /// Ensures that a replica of the program could start immediately. This is cheap if nothing is missing.
     fn prepare(&self, preparation: Preparation) -> EngineFuture<()>;
 
-    /// Executes the order for an original as far as currently possible, and reports the original's state. Calls
-    /// for one workload never overlap.
+    /// Executes the order for an original (an adopted container or project) as far as currently possible, and reports
+    /// its state. Calls for one workload never overlap.
     ///
     /// | order | what the driver does |
     /// |---|---|
     /// | take over | Disables the restart policies. The takeover itself is the next [`ReplicaRunner::start`]. |
-    /// | keep | Seals a stopped original, and stops any containers that replaced it. |
-    /// | give back | Releases the original, which ends that replica. The node has already stopped any clone. |
+    /// | keep | Keeps the stopped original from restarting, and stops containers that someone started in its place. |
+    /// | give back | Releases the original, which ends that replica. The node has already stopped any replacement. |
     fn tend(&self, workload: &Name, original: OriginalView) -> EngineFuture<OriginalReport>;
 
-    /// Removes the resources that Postroad created on this host and no longer needs, and the seals of all originals
-    /// except these.
+    /// Removes the resources that Postroad created on this host and no longer needs. Also unseals the adopted
+    /// containers of all workloads that are not in `originals`, so that they can be started again.
     fn clean_up(&self, images: BTreeSet<PinnedImage>, originals: BTreeSet<Name>) -> EngineFuture<()>;
 
     /// Removes the persistent containers and networks of projects that have no replica here and are not in `kept`.
@@ -150,7 +150,7 @@ pub struct ReplicaStart {
 pub struct FoundReplica {
     pub workload: Name,
     pub epoch: Epoch,
-    /// The replica.
+    /// The handle for controlling the replica and its keeper.
     pub handle: Arc<dyn ReplicaHandle>,
 }
 
@@ -171,7 +171,7 @@ pub trait ReplicaHandle: Send + Sync + fmt::Debug {
     /// The replica's resource usage, as far as the host tracks it.
     fn usage(&self) -> HostUsage;
 
-    /// Completes when nothing of the replica is left and nothing can start in its place.
+    /// Completes when all processes of the replica have exited, and none of them can be started again.
     fn ended(&self) -> EndFuture;
 
     /// Runs a health check command inside the replica, with its user, directory and environment. The check passes if
@@ -239,6 +239,6 @@ pub struct ReplicaEnd {
     pub cause: Cause,
     /// The human-readable failure. `None` if the replica was told to stop.
     pub failure: Option<String>,
-    /// Whether it was told to stop, and had to be killed.
+    /// Set if it was told to stop, but had to be killed.
     pub kill: Option<StopKill>,
 }

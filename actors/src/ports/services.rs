@@ -34,19 +34,20 @@ pub trait ProjectEngine: Send + Sync + fmt::Debug {
     /// Lists the services of a plan, without contacting the engine.
     fn services(&self, plan: &ContainerPlan) -> Result<Vec<Service>, EngineError>;
 
-    /// Provides what existing containers need in order to start, such as the files in the gate.
+    /// Prepares what existing containers need in order to start, such as their mounts and the files in the gate
+    /// directory.
     fn provide(&self, _plan: Arc<ContainerPlan>, _site: Site) -> EngineFuture<()> {
         Box::pin(ready(Ok(())))
     }
 
-    /// Creates the containers of `part` behind the gate, with unique names.
+    /// Creates the containers of `part` with unique names. Each mounts the gate directory.
     fn create(&self, plan: Arc<ContainerPlan>, site: Site, part: Part) -> EngineFuture<()>;
 
-    /// Renames a container to its desired name. A stopped original with that name is renamed out of the way. Fails if
-    /// any other container has the name.
+    /// Renames a container to its desired name. A stopped adopted container with that name is renamed out of the way.
+    /// Fails if any other container has the name.
     fn rename(&self, plan: Arc<ContainerPlan>, container: Container) -> EngineFuture<()>;
 
-    /// Restores the names of originals that were renamed, if those names are free.
+    /// Restores the names of adopted containers that were renamed, if those names are free.
     fn restore_names(&self, _workload: Name) -> EngineFuture<()> {
         Box::pin(ready(Ok(())))
     }
@@ -74,7 +75,7 @@ pub trait ProjectEngine: Send + Sync + fmt::Debug {
     /// persistent containers.
     fn read_notes(&self, workload: Name) -> EngineFuture<ProjectNotes>;
 
-    /// Logs errors instead of returning them, because a full disk must not block a restart.
+    /// Writes a workload's notes. Errors are logged instead of returned, because a full disk must not block a restart.
     fn write_notes(&self, workload: Name, notes: ProjectNotes) -> WakeFuture;
 
     /// Reads the record of finished services from a volume or directory. It is copied, restored and deleted with the
@@ -89,12 +90,12 @@ pub trait ProjectEngine: Send + Sync + fmt::Debug {
     }
 }
 
-/// Where the containers of one replica go.
+/// The epoch, gate and lifetime with which the containers of one replica are created.
 #[derive(Clone, Debug, Default)]
 pub struct Site {
     pub epoch: Epoch,
     pub gate: Gate,
-    /// Whether they outlast the replica.
+    /// Whether the containers are persistent, meaning that later replicas reuse them.
     pub is_lasting: bool,
     /// Whether their networks belong to the project, and not to the replica.
     pub has_project_networks: bool,
@@ -103,11 +104,12 @@ pub struct Site {
 /// The containers to create.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Part {
-    /// The desired container count for each of these services, excluding originals.
+    /// The desired container count for each of these services, excluding adopted containers.
     pub counts: BTreeMap<String, usize>,
     /// The numbers of the containers that those services are missing.
     pub numbers: BTreeMap<String, Vec<u32>>,
-    /// The id of a container of each other service that has one, for those that share its namespaces.
+    /// One container ID for each service that is not being created. A new container needs the ID if it shares a
+    /// namespace with that service.
     pub others: BTreeMap<String, String>,
     /// The Compose project of the replica's earlier containers, if it has had any.
     pub project: Option<String>,
@@ -128,21 +130,21 @@ pub enum ExitCause {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct ProjectNotes {
-    /// The replica that wrote the notes, and the terms of its keeper.
+    /// The epoch of the replica that wrote the notes, and the settings that its keeper was started with.
     pub epoch: Epoch,
     pub terms: String,
-    /// The cgroup parent of its gate, if its containers outlast it.
+    /// The cgroup parent of its containers if they are persistent, and otherwise empty.
     pub lasting_gate: String,
     /// Whether the node told that replica to stop. If so, the next replica also starts the stopped services.
     pub was_told_to_stop: bool,
     /// The services that Postroad does not start.
     pub stopped: BTreeMap<String, Stopped>,
-    /// The runs that did not exit on their own, by container ID.
+    /// The runs that were stopped by Postroad, a user or a shutdown, by container ID.
     pub interrupted: BTreeMap<String, String>,
-    /// The ids of the originals that the keeper holds, and of those among them that must not start again.
+    /// The IDs of the adopted containers that the keeper supervises. `replaced` has those that must not start again.
     pub originals: BTreeSet<String>,
     pub replaced: BTreeSet<String>,
-    /// The settings of the services that still have an original.
+    /// The settings digest of each service that still has an adopted container.
     pub adopted: BTreeMap<String, String>,
     pub finished: Finished,
     pub overlaps: BTreeMap<String, Overlap>,
@@ -204,10 +206,10 @@ pub struct UnixListener {
 pub struct Announced {
     /// The addresses that each service's names resolve to, or resolved to when it last ran.
     pub addresses: BTreeMap<String, BTreeSet<IpAddr>>,
-    /// The IDs of the containers that their names resolve to, even though containers of another version have the same
-    /// names.
+    /// The IDs of the containers that service names are pinned to. A pinned name resolves only to these containers,
+    /// even though containers of another version have the same name.
     pub pinned: BTreeSet<String>,
-    /// The runs that have received those names, by container ID.
+    /// The container runs that have received the pinned names, by container ID.
     pub runs: BTreeMap<String, String>,
 }
 
@@ -340,7 +342,8 @@ pub trait ProjectHandle: Send + Sync {
     /// Whether the replica's current version started this service, and is therefore responsible for its failures.
     fn is_on_trial(&self, service: &str) -> bool;
 
-    /// Whether the main service overlaps, and has a container that gets connections regardless of the checks.
+    /// Whether the main service is in a zero-downtime update, and has a container that gets connections regardless of
+    /// the health checks.
     fn is_serving_during_update(&self) -> bool;
 
     /// A connection may be reused only while this value is unchanged. It is `None` while one of the project's proxies
@@ -387,9 +390,9 @@ pub struct Timing {
     pub backoff: RestartBackoff,
     /// The start period, if the operator has set one.
     pub start_period: Option<Duration>,
-    /// How long a service that has turned unhealthy is left alone.
+    /// How long a service may stay unhealthy before it is restarted.
     pub patience: Duration,
-    /// Whether the main service waits for the command before the rollout.
+    /// Whether the main service waits for the pre-rollout command.
     pub awaits_command: bool,
     pub has_lease: bool,
     /// Whether the replica's revision is being deployed. A rollback is not a deploy, because its revision is proven.
@@ -411,8 +414,8 @@ pub struct ProjectStatus {
     pub may_prove: bool,
     /// A manually stopped service. While there is one, failed checks do not count.
     pub stopped_manually: Option<String>,
-    /// A server behind the main service that is down because an update is replacing it. While there is one, failed
-    /// checks do not count.
+    /// A backend of the main service that is down because an update is replacing it. While there is one, failed checks
+    /// do not count.
     pub replaced_server: Option<String>,
     pub overlap: Option<OverlapStage>,
     pub services: Vec<ServiceReport>,
