@@ -54,7 +54,7 @@ pub use keys::SCHEMA;
 const DESCRIPTORS_OWN: u64 = 32;
 /// File descriptors reserved for each node's probe: its connection, the driver's local port and a name lookup.
 const DESCRIPTORS_PER_NODE: u64 = 6;
-/// The divisor for the share of file descriptors that the network's pipes may use.
+/// The process's file descriptor limit is divided by this number to get the share that the network's pipes may use.
 const DESCRIPTORS_PIPES_SHARE: u64 = 16;
 
 /// Reads the monitoring account's password from the environment.
@@ -141,7 +141,7 @@ pub fn run(path: &Path, log: Option<&PathBuf>) -> Result<(), Failure> {
 /// descriptors reserved for probes, the admin port and pipes (DB-33).
 fn capacity(nodes: usize) -> usize {
     let limit = getrlimit(Resource::Nofile);
-    // The default soft limit is low.
+    // Raise the soft limit to the hard limit, because the default is low.
     if limit.current != limit.maximum {
         // This cannot fail, because every process may raise its soft limit to the hard limit.
         let _ = setrlimit(Resource::Nofile, Rlimit { current: limit.maximum, maximum: limit.maximum });

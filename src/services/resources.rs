@@ -26,10 +26,12 @@ use rustix::{
 /// An average over a longer window does not reflect the current load.
 const CPU_WINDOW_MAX: Duration = Duration::from_secs(30);
 
-/// A health check needs one or two descriptors. The margin covers those that were closed since the check failed.
+/// The number of free file descriptors below which a failed health check is blamed on this node. A check needs one or
+/// two. The margin covers those that were closed since the check failed.
 const CHECK_DESCRIPTORS: usize = 16;
 
-/// The `memory.stat` fields for the page cache and the dentry and inode caches. These caches eventually fill any limit.
+/// The `memory.stat` fields for the page cache and the dentry and inode caches. They count as free memory, because they
+/// eventually grow to fill any limit.
 const CACHES: [&str; 3] = ["active_file", "inactive_file", "slab_reclaimable"];
 
 #[derive(Debug, Default)]

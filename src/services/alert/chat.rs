@@ -8,7 +8,8 @@ use serde_json::{Value, json};
 
 use super::{endpoint::Payload, render};
 
-// Limits are enforced in bytes. A text never has more characters than bytes, however a service counts characters.
+// Limits are enforced in bytes. Services count characters in different ways, but a text never has more characters than
+// bytes.
 
 /// Slack splits longer messages.
 const SLACK_BYTES_MAX: usize = 4_000;

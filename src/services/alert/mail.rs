@@ -97,8 +97,8 @@ impl Mailer {
         if !results.values().all(is_final_result) {
             unfinished.push_back((outgoing.id.clone(), results));
         }
-        // Entries for test messages and abandoned messages never complete, so evict the oldest. Twice the outbox size
-        // is enough for every message that is still pending.
+        // Entries for test messages and abandoned messages are never retried, so they would stay forever. Evict the
+        // oldest entry. Twice the outbox size is enough for every message that is still pending.
         if unfinished.len() > 2 * OUTBOX_MAX {
             unfinished.pop_front();
         }

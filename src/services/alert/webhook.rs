@@ -99,7 +99,8 @@ impl Webhook {
         if error.is_final && self.format == WebhookFormat::Postroad {
             error.reason.push_str("; for a chat service, set alert.format accordingly");
         }
-        // An instance that was down catches up when it receives the reminders.
+        // Do not retry if any instance accepted the alert. An instance that was down catches up when it receives the
+        // periodic reminders.
         Err(DeliveryError { is_final: error.is_final || is_partial, is_partial, ..error })
     }
 }
@@ -126,8 +127,8 @@ fn secret(file: &Path) -> Result<Vec<u8>, DeliveryError> {
     }
 }
 
-/// How far an alert's end time is backdated. Alertmanager keeps the later of two end times as long as the new one is in
-/// the future by its own clock. Without this margin, the alert would keep firing for a day if that clock were behind.
+/// How far the end time of a resolved alert is backdated. If Alertmanager's clock is behind, the end time would be in
+/// its future, and it would then keep the later end time that it already has. The alert would keep firing for a day.
 const CLOCK_MARGIN: Duration = Duration::from_mins(1);
 
 /// Builds the request body for Alertmanager's `/api/v2/alerts`. Alertmanager identifies an alert by its labels, so a

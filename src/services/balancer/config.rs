@@ -67,7 +67,7 @@ pub struct Config {
     pub rw: SocketAddr,
     /// The address of the read port.
     pub ro: Option<SocketAddr>,
-    /// The address of status and metrics.
+    /// The address of the admin port, which serves the status and metrics.
     pub admin: SocketAddr,
     /// The language of errors for clients.
     pub language: Language,
@@ -145,10 +145,10 @@ fn read(path: &Path) -> Result<String, Failure> {
     file::read_text(path).map_err(|error| file::unreadable("configuration", path, &error, EXAMPLE))
 }
 
-/// Reads the configuration in `text`, the content of the file at `path`.
+/// Parses the configuration in `text`, which is the content of the file at `path`.
 ///
 /// # Errors
-/// `CONFIG_INVALID` with every error.
+/// Returns `CONFIG_INVALID` with every error in the file.
 pub fn parse(path: &Path, text: &str, list: NodeSource, password: Option<String>) -> Result<Config, Failure> {
     let Content { values, mut lists, errors: mut complaints } = file::read(&SCHEMA, path, text);
     let reader = Reader { values, path, text };
@@ -293,7 +293,7 @@ impl Reader<'_> {
 
     fn patroni(&self) -> Result<Option<Patroni>, Failure> {
         let tls = self.tls("tls_patroni", "tls_ca_patroni")?;
-        // A hung agent must not make the entire probe time out.
+        // Give Patroni half of the probe timeout, so that a hung agent does not make the entire probe time out.
         let timeout = Duration::from_millis(self.number("monitor", "timeout_ms") / 2);
         Ok(self.parsed("monitor", "patroni_port").map(|port| Patroni { port, timeout, tls }))
     }
@@ -326,7 +326,7 @@ impl Reader<'_> {
         let Some(path) = self.path("monitor", "password_file") else { return Ok(Password::None) };
         match input::read_secret(&path) {
             Ok(_) if path.is_file() => Ok(Password::File(path)),
-            // A pipe can be read only once.
+            // Keep the text instead of rereading the file for each connection, because a pipe can be read only once.
             Ok(text) => Ok(Password::Text(text)),
             Err(error) => {
                 let message = format!("could not read monitor.password_file {}: {error}", path.display());

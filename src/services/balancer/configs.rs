@@ -17,8 +17,8 @@ use super::{
     setup,
 };
 
-/// The divisor for the share of a node's file descriptors that its balancers may use together. The rest is for flows
-/// and everything else.
+/// A node's file descriptor limit is divided by this number to get the share that all of its balancers may use
+/// together. The rest is for flows and everything else.
 const DESCRIPTORS_SHARE: u64 = 2;
 
 /// The validated configurations of a node's balancers.

@@ -61,7 +61,7 @@ pub struct SystemProbes {
 }
 
 impl SystemProbes {
-    /// Probes with these `settings`.
+    /// Creates probes with these `settings`.
     pub fn new(settings: ProbeSettings) -> Self {
         Self { settings: Arc::new(Mutex::new(Arc::new(settings))), primary_log: Arc::default() }
     }
@@ -97,7 +97,7 @@ impl DatabaseProbes for SystemProbes {
     }
 }
 
-/// The probe of one node, with its attempts that wait in a pooler's queue.
+/// The probe of one node, together with its earlier attempts that are still waiting in a connection pooler's queue.
 struct QueueingProbe {
     probe: Arc<SystemProbe>,
     queued: Queued,
@@ -160,7 +160,7 @@ impl DatabaseProbe for QueueingProbe {
 }
 
 impl SystemProbe {
-    /// Runs one probe. `active_rejection` is the last login rejection, if it is still too early to retry the login.
+    /// Runs one probe. `standing` is the last login rejection, if it is still too early to retry the login.
     async fn run(&self, login: Login, standing: Option<ProbeError>) -> ProbeResult {
         let address = login.address;
         let settings = Arc::clone(&login.settings);

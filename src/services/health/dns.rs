@@ -156,7 +156,7 @@ impl DnsServer {
 
 impl Drop for DnsServer {
     fn drop(&mut self) {
-        // A supervisor that has stopped has stopped the actor too.
+        // Ignore errors. If the supervisor has already stopped, the actor has stopped too.
         let _ = self.supervisor.remove(actor::ID);
         if let Some((tree, polling)) = &self.standalone {
             polling.abort();

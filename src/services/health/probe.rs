@@ -43,8 +43,8 @@ use self::{
     sessions::Sessions,
 };
 
-/// A probe leaves its timeout divided by this number unused. It must finish before the caller cancels it, so that it
-/// can report which step timed out.
+/// A probe finishes early by its timeout divided by this number. It must finish before the caller cancels it, so that
+/// it can report which step timed out.
 const SPARE_DIVISOR: u32 = 20;
 
 /// The real implementation of server probes.
@@ -111,8 +111,8 @@ impl SystemServerProbes {
         let resolved = resolved.unwrap_or_else(|_| Err(dial::NO_ANSWER.to_owned()));
         let addresses = resolved.map_err(|detail| ProbeError { step: ProbeStep::Name, detail })?;
         let left = within.saturating_sub(steps.began.elapsed());
-        // The addresses at which a node checks its own service are never given to clients, so they are not judged
-        // separately.
+        // When a node checks its own service, the addresses are not probed separately, because they are never given to
+        // clients.
         if target.is_own || addresses.len() == 1 {
             return self.probe_at(&target, &addresses, steps, left).await;
         }
@@ -140,7 +140,7 @@ impl SystemServerProbes {
         }
         match outcomes.into_iter().find(|(address, _)| Some(address) == routed.first()) {
             Some((_, preferred)) => preferred,
-            // No address has a route. Try anyway, to get an error that explains why.
+            // This host has no route to any of the addresses. Try anyway, to get an error that explains why.
             None => self.probe_at(&target, &addresses, steps, left).await,
         }
     }
@@ -163,7 +163,8 @@ impl SystemServerProbes {
         Err(ProbeError { step: steps.current, detail })
     }
 
-    /// Returns the expiry time of the server's certificate, if it presented one. An error belongs to the current step.
+    /// Runs one probe, and returns the expiry time of the server's certificate if it presented one. The caller
+    /// attributes an error to the current step.
     async fn probe_once(
         &self,
         target: &Target,

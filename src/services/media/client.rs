@@ -43,14 +43,15 @@ use super::{
 /// How long a client should wait before retrying a request that the balancer rejected.
 const RETRY_AFTER: Duration = Duration::from_secs(2);
 
-/// How long a request must last before it gets a standby session. A viewer who skips through channels gets none.
+/// How long a request must last before the balancer opens a standby session with its backup relay. This avoids
+/// handshakes for a viewer who skips through channels.
 const STANDBY_AFTER: Duration = Duration::from_secs(2);
 
 /// The rate limit for logging rejections, because clients control how many there are. The metrics count all of them.
 const REFUSALS_LOGGED_MAX: (u32, Duration) = (3, Duration::from_secs(30));
 
-/// The maximum number of attempts for a new request. By the last attempt, the routing knows about a relay that has just
-/// failed.
+/// The maximum number of attempts for a new request. If a relay has just failed, the routing has learned of that by the
+/// last attempt.
 const ATTEMPTS_MAX: u32 = 4;
 
 /// Why the balancer itself does not serve a request (CA-13).
@@ -147,8 +148,8 @@ pub(super) struct Client {
     backends: Mutex<BTreeMap<(Name, bool), Arc<BackendSlot>>>,
     /// Sends new sessions to the task that serves them.
     opened: mpsc::Sender<Backend>,
-    /// The client's tracks that a relay subscribes to, by namespace and name. Notifying one ends that relay's
-    /// subscription.
+    /// The client's tracks that a relay subscribes to, by namespace and name. Signaling a track's `Notify` ends that
+    /// relay's subscription.
     pub(super) subscribed: Registry<(Namespace, Vec<u8>), Notify>,
     /// Whether the client has been sent GOAWAY.
     pub(super) is_redirected: AtomicBool,
@@ -199,7 +200,7 @@ impl Client {
             routing.table().and_then(|table| table.relays.get(relay)).ok_or("it was removed from the media table")?;
         self.proxy.throttle(&slot.dials, DIALS_PER_CLIENT_MAX).await;
         let reached = self.proxy.addresses.get(&server.address);
-        // A publisher does not wait behind its viewers.
+        // Only viewers queue for a handshake permit, so that a publisher does not have to wait behind its viewers.
         let queued = reached.as_ref().filter(|_| !announces).map(|reached| reached.handshakes.acquire());
         let _permit = OptionFuture::from(queued).await;
         let dial = Dial {
@@ -215,8 +216,8 @@ impl Client {
         Ok(open.insert(backend).clone())
     }
 
-    /// Keeps a session open with the relay that would take over the request if `current` died. When a relay dies, there
-    /// is no time for a handshake for each of its viewers.
+    /// Keeps a session open with the relay that would take over the request if `current` died. Connecting only after
+    /// the failure would be too slow, because every viewer of that relay would need a handshake at the same time.
     pub(super) async fn keep_standby_session(self: Arc<Self>, forwarded: ForwardedRequest, current: Name) {
         let next = |routing: &Routing, _| routing.standby(&forwarded.request.namespace, &current);
         loop {

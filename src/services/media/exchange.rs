@@ -121,8 +121,8 @@ impl Exchange {
         lock(&self.forwarded.track.priority).update(message, self.target.session.draft);
     }
 
-    /// Routes the objects that a `SUBSCRIBE_OK` announces to the origin, under `alias`. Returns the response for the
-    /// origin.
+    /// Sets up forwarding to the origin for the track that a `SUBSCRIBE_OK` accepts, under the track alias `alias`.
+    /// Returns the response, rewritten for the origin.
     pub(super) fn route_track(
         &mut self,
         response: &Message,

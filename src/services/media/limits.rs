@@ -32,7 +32,8 @@ pub(super) const SESSION_WINDOW_BYTES: u32 = 4 * STREAM_WINDOW_BYTES;
 /// Size of the datagram queue in each direction of a session. When it is full, the oldest datagrams are dropped.
 pub(super) const DATAGRAM_BUFFER_BYTES: usize = 128 << 10;
 
-/// Maximum buffered size of a partially received message, which no longer counts against flow control.
+/// Maximum buffered size of a partially received message. It needs its own limit, because buffered bytes no longer
+/// count against flow control.
 pub(super) const MESSAGE_BYTES_MAX: usize = 20 << 10;
 
 /// Maximum number of requests over a session's lifetime, because quinn keeps a few bytes for each cancelled request.
@@ -73,14 +74,15 @@ pub(super) const UNRESPONSIVE_MAX: Duration = Duration::from_millis(350);
 /// (CA-13).
 pub(super) const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Maximum time between the arrival of objects and of the message that describes them, which travel on different
-/// streams.
+/// Maximum delay between a message and the objects that it describes. They travel on different streams, so either may
+/// arrive first.
 pub(super) const REORDER_MAX: Duration = Duration::from_secs(3);
 
-/// When a relay closes something, how long to wait for the routing to show that the whole relay is going away.
+/// After a relay ends a request or a session, how long to wait for the routing to show whether the whole relay is going
+/// away.
 pub(super) const ROUTING_DELAY: Duration = Duration::from_millis(250);
 
-/// How long a subscription without a relay looks for a new relay. Its publisher may also be moving.
+/// How long a subscription that lost its relay looks for a new one. Its publisher may also be moving.
 pub(super) const MOVE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// How long the old and new relays may overlap during a move. This is the length of the longest typical group.
@@ -90,8 +92,8 @@ pub(super) const OVERLAP_MAX: Duration = Duration::from_secs(10);
 /// and it would be considered down.
 pub(super) const HANDSHAKES_MAX: usize = 48;
 
-/// How long a subscription without a relay waits for a relay that has not rejected it, queued behind all other moving
-/// subscriptions.
+/// How long a subscription that lost its relay waits if the next relay is known and has not rejected it. This is long
+/// because it may be queued behind all other moving subscriptions.
 pub(super) const MOVE_QUEUE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Rate limit (count and period) on attempts to move subscriptions, which spreads the load on the relay that receives

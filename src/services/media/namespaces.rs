@@ -119,7 +119,7 @@ pub(super) async fn serve(
 struct Merger<'a> {
     shared: &'a Arc<Shared>,
     stream: &'a mut RequestStream,
-    /// The relays that have a task.
+    /// The relays for which a task is currently handling the request.
     relays: BTreeMap<Name, State>,
     tasks: JoinSet<()>,
     /// Why the client has not received a response yet.

@@ -40,13 +40,13 @@ impl Track {
         Arc::new(Self { priority: Mutex::new(priority), handover: Mutex::default(), changed: Notify::new() })
     }
 
-    /// Waits, with a timeout, until this generation's relay has delivered all objects that the next relay will not. A
-    /// request gets a new generation each time it moves to another relay.
+    /// Waits, with a timeout, until the relay of this `generation` has delivered all objects that the next relay will
+    /// not deliver. A request's generation increases each time it moves to another relay.
     pub(super) async fn handed_over(&self, generation: u32) {
         let done = || self.wait_for(|handover| handover.is_done(generation).then_some(()));
         let settled = async {
             done().await;
-            // The stream of its last group may arrive out of order.
+            // Wait and check again, because the stream of the relay's last group may arrive out of order.
             sleep(ROUTING_DELAY).await;
             done().await;
         };
@@ -71,10 +71,10 @@ impl Track {
     }
 }
 
-/// The destination of one owner's objects.
+/// The destination for the objects of one track or FETCH request.
 pub(super) struct Route {
     pub(super) to: Arc<Session>,
-    /// The owner's id in the destination session.
+    /// The track alias or request id in the destination session.
     pub(super) number: u64,
     pub(super) track: Arc<Track>,
     /// How often the request has moved.

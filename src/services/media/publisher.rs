@@ -42,7 +42,8 @@ pub(super) async fn respond_locally(request: Request, mut stream: RequestStream)
     if request.kind != kind::SUBSCRIBE_NAMESPACE {
         stream.end_with(&Message::error(error::UNINTERESTED, None, "the balancer subscribes on demand")).await;
     } else if stream.sender.send(&Message::ok()).await.is_ok() {
-        // Accept and stay silent. A rejection would tell the relay that this session never announces anything.
+        // Accept the request, but never announce anything. A rejection would tell the relay that this session will
+        // never announce a namespace.
         stream.cancelled().await;
     }
 }

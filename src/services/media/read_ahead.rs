@@ -1,4 +1,5 @@
-//! Moves a stream of small objects out of quinn while its receiver is slow.
+//! Reads a stream of small objects into a local buffer while its destination is slow, so that they do not pile up in
+//! quinn.
 //!
 //! quinn may close an entire connection if more than 2,048 frames of one stream are unread. Only small frames fit in a
 //! stream's window in such numbers, so a stream of large frames is left to flow control. Data that is read ahead still
@@ -13,11 +14,12 @@ use super::{
     session::{Receiver, Session, StreamError},
 };
 
-/// A window that is full of frames of this size holds half as many frames as quinn allows.
+/// The frame size that is safe to leave unread. A stream window that is full of such frames holds only half as many
+/// frames as quinn allows.
 const SAFE_FRAME_BYTES: usize = STREAM_WINDOW_BYTES as usize / 1_024;
 
-/// The surplus at which a stream's frames count as large. It is about 100 full packets, so that a single burst does not
-/// decide.
+/// Reading ahead stops once `surplus` reaches this value, because the stream's frames are then large enough to leave to
+/// flow control. It is about 100 full packets, so that a single burst is not enough.
 const LARGE_SURPLUS_BYTES: usize = 64 << 10;
 
 /// Memory is released in blocks of about this size.

@@ -117,7 +117,8 @@ async fn serve_backend(client: Arc<Client>, backend: Backend) {
         proxy.wait_until(|routing, _| !backend.is_listed(routing)).await;
         loop {
             sleep(OVERLAP_MAX).await;
-            // A table in which every address is mistyped must not interrupt streams that are still playing.
+            // Keep the session while the table has no active relay, so that a table in which every address is mistyped
+            // does not interrupt streams that are still playing.
             if proxy.with_routing(|routing, now| !backend.is_listed(routing) && !routing.active(now).is_empty()) {
                 return;
             }
@@ -203,9 +204,9 @@ async fn forward_track_request(
     Ok(())
 }
 
-/// Announces the prefix itself as a namespace until relays can be queried. If `SUBSCRIBE_NAMESPACE` were rejected,
-/// viewers would wait forever. This way they subscribe, and then show the error or follow the redirect that they
-/// receive.
+/// Announces the requested prefix itself as a namespace, for as long as the request cannot be forwarded to a relay. If
+/// `SUBSCRIBE_NAMESPACE` were rejected instead, viewers would wait forever. The announcement makes them subscribe, and
+/// they then show the error or follow the redirect that they receive.
 async fn offer_prefix(client: &Client, request: &Request, stream: &mut RequestStream) -> Result<(), StreamError> {
     let no_suffix = |kind| Writer::default().integer(0).message(kind);
     stream.sender.send(&Message::ok()).await?;

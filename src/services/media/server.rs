@@ -79,7 +79,8 @@ impl MediaServer {
         let failed = |error| Failure::failed("SOCKET", format!("could not listen on UDP {listen} for media: {error}"));
         let (socket, keeping) = kept::udp(listen, net::bind_udp).map_err(failed)?;
         let socket = TokioRuntime.wrap_udp_socket(socket).map_err(failed)?;
-        // Only after binding the port is it certain that the previous process has exited.
+        // Read the session file only after binding the port, because the bind proves that the previous process has
+        // exited.
         let left = PreviousSessions::read(sessions);
         let resets = left.resets();
         let server = Some(config.clone());

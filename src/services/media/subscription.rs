@@ -167,7 +167,8 @@ impl Subscription<'_> {
     async fn end(self) {
         let has_moved = self.search.forwarded.generation > 1;
         let done = match self.source.ended.and_then(|(_, done)| done) {
-            // The relay's stream count covers only its own streams, so omit it.
+            // Omit the relay's stream count, because it does not include the streams that the viewer got from earlier
+            // relays.
             Some(done) if has_moved => Message::done(done.number().unwrap_or_default(), &done.reason()),
             Some(done) => done,
             None => {
@@ -181,8 +182,8 @@ impl Subscription<'_> {
     }
 }
 
-/// A request to the next relay that is in flight. It survives messages from the current relay, which could otherwise
-/// prevent its viewers from moving.
+/// A request to the next relay that is in flight. It is kept while messages from the current relay are handled. If each
+/// message canceled it, the current relay could keep its viewers from ever moving.
 struct Attempt<'a> {
     relay: Name,
     response: BoxFuture<'a, Result<RelayResponse, RequestError>>,

@@ -268,9 +268,9 @@ pub struct Setup {
     pub path: Vec<u8>,
     /// Its authorization tokens.
     pub tokens: Vec<Vec<u8>>,
-    /// Whether the sender wants namespace announcements only on request. Otherwise moq-net relays announce each of
-    /// their namespaces on a separate stream. They apply the same rule to the sender, so such a session must not
-    /// announce anything.
+    /// Whether the sender wants namespace announcements only on request. Without this option, moq-net relays announce
+    /// each of their namespaces on a separate stream. With it, those relays also expect the sender not to announce
+    /// unasked, so such a session must not announce anything.
     pub solicits: bool,
 }
 

@@ -109,8 +109,8 @@ pub(super) fn unpack(mut file: &File, bytes_max: u64, output: &mut dyn Write) ->
     let mut text = None;
     for member in members.entries()? {
         let member = member?;
-        // A member can declare two sizes. Use the smaller one, so that the difference cannot be spent on an oversized
-        // header.
+        // A member can declare its size in two places. Use the smaller value for the read budget, because a crafted
+        // archive could otherwise use the difference for an oversized header.
         allowed.set(member.size().min(member.header().entry_size()?).saturating_add(HEADER_BYTES_MAX));
         let path = member.path()?.into_owned();
         let Some(name) = [PROGRAM, DESCRIPTION].into_iter().find(|name| is_member(&path, name)) else { continue };

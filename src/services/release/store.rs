@@ -201,8 +201,8 @@ impl Shared {
         Err(damaged("this node's copy was modified on disk"))
     }
 
-    /// Rejects a rollback to the host's own binary if that binary is now a different release. The attempt would use up
-    /// the only rollback.
+    /// Rejects a rollback to the host's own binary if that binary is now a different release. Only one rollback is
+    /// possible after an update, and the attempt would use it up.
     fn check_host_program(&self, previous: &Program) -> Result<(), Refusal> {
         let Some(path) = &self.host_program else { return Ok(()) };
         let version = &previous.version;

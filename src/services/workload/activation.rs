@@ -30,7 +30,8 @@ pub const SOCKET_VARIABLE: &str = "POSTROAD_KEEPER_SOCKET";
 /// The longest path that the kernel accepts.
 const PATH_BYTES_MAX: u64 = 4_096;
 
-/// Returns whether keepers are started by systemd. A keeper that is a child of the node has an empty environment.
+/// Returns whether keepers are started by systemd. This also works inside a keeper, because one that is a child of the
+/// node has an empty environment.
 pub fn is_configured() -> bool {
     env::var_os(SOCKET_VARIABLE).is_some()
 }

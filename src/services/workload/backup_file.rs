@@ -9,8 +9,8 @@ use std::{
 use age::{Encryptor, Recipient, scrypt, secrecy::SecretString};
 use postroad_api::types::recovery::BackupDocument;
 
-/// `work_factor` is scrypt's work factor, as a power of two. The default in age depends on this host's speed, but a
-/// slower host may have to open the file.
+/// Encrypts a backup with a passphrase. `work_factor` is scrypt's work factor, as a power of two. It is explicit
+/// because age's default depends on this host's speed, and a slower host may have to open the file.
 pub fn encrypt_with_passphrase(document: &BackupDocument, passphrase: String, work_factor: u8) -> io::Result<Vec<u8>> {
     let mut recipient = scrypt::Recipient::new(SecretString::from(passphrase));
     recipient.set_work_factor(work_factor);

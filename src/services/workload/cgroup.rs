@@ -125,7 +125,8 @@ impl Cgroup {
         let quota = |percent: u32| format!("{} {CPU_PERIOD}", u64::from(percent) * u64::from(CPU_PERIOD) / 100);
         let memory_bytes = limits.memory_bytes.filter(|bytes| set("memory", "memory.max", bytes.to_string()));
         if memory_bytes.is_some() {
-            // Keep the replica from swapping at its limit. The file does not exist if swap accounting is off.
+            // Disable swap, so that a replica at its memory limit does not start swapping. The file does not exist if
+            // swap accounting is off.
             set("memory", "memory.swap.max", "0".to_owned());
             // Otherwise the OOM killer would kill a single process and leave the rest running without it.
             set("memory", "memory.oom.group", "1".to_owned());
@@ -177,7 +178,7 @@ impl Cgroup {
     }
 
     /// Returns whether every thread in this cgroup and its descendants is frozen. Each cgroup is checked separately,
-    /// because the kernel reports a cgroup as frozen when either its own threads or its descendants are frozen.
+    /// because the kernel can report a cgroup as frozen when only its own threads, or only its descendants, are frozen.
     pub(super) fn is_fully_frozen(&self) -> bool {
         let read = |file: &str| fs::read_to_string(self.path.join(file));
         let (Ok(threads), Ok(entries)) = (read("cgroup.threads"), fs::read_dir(&self.path)) else {
@@ -192,7 +193,8 @@ impl Cgroup {
         (threads.is_empty() || is_frozen() || self.is_paused_in_version_1()) && inner.iter().all(Self::is_fully_frozen)
     }
 
-    /// On a hybrid host, `docker pause` uses the v1 freezer, and the paused threads never reach the v2 freezer.
+    /// Returns whether the cgroup is frozen in the v1 hierarchy. On a hybrid host, `docker pause` uses the v1 freezer,
+    /// and the v2 freezer never reports such threads as frozen.
     fn is_paused_in_version_1(&self) -> bool {
         let Ok(name) = self.path.strip_prefix("/sys/fs/cgroup/unified") else { return false };
         let state = fs::read_to_string(Path::new("/sys/fs/cgroup/freezer").join(name).join("freezer.state"));
@@ -219,8 +221,8 @@ impl Cgroup {
         events.lines().any(|line| line.strip_prefix("oom_kill ").is_some_and(|count| count != "0"))
     }
 
-    /// Kills every process in the cgroup. Before Linux 5.14 this has no effect, and the processes are killed when their
-    /// PID namespace is torn down.
+    /// Kills every process in the cgroup. Before Linux 5.14 this has no effect, and the processes are instead killed
+    /// when their PID namespace is torn down.
     pub(super) fn kill(&self) {
         let _ = fs::write(self.path.join("cgroup.kill"), "1");
     }
@@ -239,8 +241,8 @@ fn needs(limits: Limits) -> impl Iterator<Item = (&'static str, &'static str)> {
     [memory, cpu, limits.tasks.map(|_| ("pids", "pids.max"))].into_iter().flatten()
 }
 
-/// Lists the direct children of a cgroup. A cgroup has dozens of files, so this uses the file types in the directory
-/// listing.
+/// Lists the direct children of a cgroup. A cgroup has dozens of files, so this uses the file types from the directory
+/// listing instead of calling `stat` on each.
 fn groups_in(path: &Path) -> impl Iterator<Item = PathBuf> + use<> {
     let entries = fs::read_dir(path).into_iter().flatten().flatten();
     entries.filter(|entry| entry.file_type().is_ok_and(|kind| kind.is_dir())).map(|entry| entry.path())

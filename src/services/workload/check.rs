@@ -111,7 +111,8 @@ fn read_tail(output: &PipeReader, tail: &mut Vec<u8>) {
 
 fn last_line(tail: &[u8], secret_lines: &[String]) -> Option<String> {
     let text = String::from_utf8_lossy(tail);
-    // If the tail was truncated, its first line may start in the middle of a secret.
+    // Skip the first line of a truncated tail. It may start in the middle of a secret, which the check below would then
+    // not recognize.
     let full = text.lines().skip(usize::from(tail.len() == TAIL_BYTES));
     let line = full.map(str::trim).filter(|line| !line.is_empty()).last()?;
     let plain = plain_words(line);

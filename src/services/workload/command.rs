@@ -111,7 +111,8 @@ impl Command {
             kill_at.get_or_insert_with(|| Instant::now() + HANG_UP_GRACE);
         };
         loop {
-            // An interactive shell ignores the stop signal, and would delay the replica's shutdown.
+            // When the replica is stopping, hang up on a command that has a terminal. An interactive shell ignores the
+            // stop signal, and would delay the shutdown.
             if signals.take().contains(&system_signal(self.stop_signal).as_raw()) && self.terminal.is_some() {
                 hang_up(&mut kill_at);
             }

@@ -144,7 +144,7 @@ impl AsyncWrite for Input {
         let Some(end) = &self.0 else { return Poll::Ready(Err(io::ErrorKind::BrokenPipe.into())) };
         loop {
             let mut guard = std::task::ready!(end.poll_write_ready(context))?;
-            // A PTY whose other side is closed stays ready, but accepts no data.
+            // Check for a closed PTY explicitly. It keeps polling as writable, but accepts no data.
             if guard.ready().is_write_closed() {
                 return Poll::Ready(Err(io::ErrorKind::BrokenPipe.into()));
             }
@@ -172,7 +172,8 @@ struct Control {
 
 impl Control {
     fn order(&self, order: CommandOrder) -> CommandFuture<()> {
-        // Errors can be ignored, because the helper exits only after the command.
+        // Ignore errors. The helper exits only after the command, so a failed send means that the command is already
+        // gone.
         let _ = self.orders.send(&order);
         Box::pin(ready(Ok(())))
     }

@@ -14,8 +14,9 @@ use super::{
     signals::system_signal,
 };
 
-/// A prepared replica in a PID namespace. When the namespace's first process dies, the kernel kills all the others, and
-/// reports the exit of the first process only after they are gone.
+/// A replica that is ready to start in its own PID namespace. When the namespace's first process dies, the kernel kills
+/// all the others, and reports the exit of the first process only after they are gone. That exit therefore proves that
+/// the entire replica has stopped.
 pub(super) struct Containment {
     pub(super) first: FirstProcess,
     pub(super) group: Option<Cgroup>,

@@ -44,7 +44,8 @@ impl Node {
     }
 
     pub(super) fn replace(&mut self, stream: UnixStream) {
-        // Without this report, a node that is shutting down would mistake the closed connection for the keeper's death.
+        // Tell the previous node process why its connection closes. It may still be shutting down, and would otherwise
+        // conclude that the keeper has died.
         self.send_report(&Report::Replaced);
         *self = Self::new(stream);
     }
@@ -116,7 +117,8 @@ impl<'a> Countdown<'a> {
         self.keeper.phase
     }
 
-    /// Returns whether a planned stop is in progress and the deadline does not force it yet.
+    /// Returns whether the replica is being stopped on request and there is still time before its deadline forces the
+    /// stop.
     pub(super) fn has_time(&self) -> bool {
         matches!(self.keeper.phase, Phase::Stopping { .. }) && self.clock.now() < self.keeper.deadline.ends_from()
     }
@@ -130,7 +132,7 @@ impl<'a> Countdown<'a> {
         }
     }
 
-    /// Passes an event to the behavior and executes the resulting effects.
+    /// Passes an event to the [`Keeper`] state machine, and executes the resulting effects.
     pub(super) fn on(&mut self, event: Event, subject: &mut impl Subject, node: &Node) {
         let before = self.keeper.phase;
         let now = self.clock.now();
@@ -164,8 +166,8 @@ impl<'a> Countdown<'a> {
                 Effect::Confirm(shortened) => response = Some(shortened),
             }
         }
-        // If this fails, the timer keeps its previous expiry. That is safe unless the node relies on a shorter
-        // deadline.
+        // If this fails, the kill timer keeps its previous expiry. That is safe unless the node relies on a shorter
+        // deadline, so a shortened deadline is confirmed only if the timer was set.
         let is_timer_set = self.kill_timer.set(self.keeper.killed_at(now)).is_ok();
         if is_timer_set && let Some(shortened) = response {
             node.send_report(&Report::Shortened(shortened));

@@ -1,5 +1,5 @@
-//! Implements the node's port to workload data on this host. It locates the data, and checks that it can be copied
-//! safely.
+//! Implements the node's port to workload data on this host. It locates the data's *roots* (volumes and host paths),
+//! and checks that the copier, which replicates them to a standby, can copy them safely.
 //!
 //! - `fitness`: the paths and file systems that are rejected
 //! - `rights`: the user that the copier acts as
@@ -204,7 +204,8 @@ impl SystemData {
         on_disk(move || {
             let (path, refusal) = match volume {
                 Volume::Missing => (this.own_path(MISSING_PLACEHOLDER), None),
-                // The volume's directory only exists while its containers do. The owner can still use the volume.
+                // This volume is only mounted while a container uses it, so it cannot be copied. The workload can still
+                // run.
                 Volume::Elsewhere(what) => (this.own_path(EMPTY), Some(fitness::move_elsewhere_message(&what))),
                 Volume::Kept(path) => {
                     let path = fitness::resolve(&path)?;
@@ -351,7 +352,7 @@ impl SystemData {
                 all = self.find_all(&workload, &roots).await?;
                 reject_unsuitable(&all)?;
             }
-            // Otherwise the copier would create a directory in place of a volume that was just pruned.
+            // Fail if a volume was just pruned, because the copier would create a plain directory in its place.
             if let Some(found) = all.iter().find(|found| found.path == self.own_path(MISSING_PLACEHOLDER)) {
                 return Err(Error::Failed(format!("{} was removed immediately after it was created", found.root)));
             }

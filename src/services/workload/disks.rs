@@ -100,7 +100,8 @@ impl Probe {
         if self.running.as_ref().is_none_or(JoinHandle::is_finished) {
             self.running = Some(spawn_blocking(measure));
         } else {
-            // The previous measurement has been running for a whole interval, which a busy host does not explain.
+            // The previous measurement is still running after a whole interval. Load alone cannot make it that slow, so
+            // report the file system as hung.
             self.last = Some(Err(io::Error::new(io::ErrorKind::TimedOut, "the file system does not respond")));
         }
     }
@@ -149,7 +150,7 @@ impl SystemDiskMeter {
         for (stored, role, workload) in in_engine {
             let now = Instant::now();
             if is_engine_up && state.locations.get(&stored).is_none_or(|known| known.expires <= now) {
-                // The engine's failures are reported as problems of the engine.
+                // Only log errors here, because engine failures are already reported as a separate problem.
                 match timeout_at(deadline, ask_engine(engine, &stored)).await {
                     Ok(Ok(paths)) => {
                         state.locations.insert(stored.clone(), Location { paths, expires: now + LOCATION_TTL });
@@ -203,8 +204,8 @@ fn group_by_file_system(watched: Vec<WatchedPath>, probes: &BTreeMap<PathBuf, Pr
     disks
 }
 
-/// Whether the error says nothing about the disk. A standby may not have the path yet, and a node without root
-/// privileges cannot enter the engine's directories.
+/// Whether the error is expected, and does not indicate a disk problem. A standby may not have the path yet, and a node
+/// without root privileges cannot enter the engine's directories.
 fn is_out_of_reach(error: &io::Error) -> bool {
     matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::NotADirectory | io::ErrorKind::PermissionDenied)
 }

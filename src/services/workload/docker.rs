@@ -1,5 +1,10 @@
-//! Runs containers on this host's Docker or Podman. Only the node talks to the engine. A replica's keeper relies only
-//! on the kernel.
+//! Runs containers on this host's Docker or Podman (the *engine*). Only the node talks to the engine. The keeper, which
+//! is the watchdog process that stops a replica by its deadline, relies only on the kernel.
+//!
+//! An *original* is an existing container or Compose project that a workload adopted. The containers that Postroad
+//! creates to replace it are its *clones*. Each container that Postroad creates for a replica mounts the replica's
+//! *gate* directory. The keeper closes the gate by renaming that directory, after which the mount fails and the
+//! container cannot start.
 //!
 //! - [`engine`]: the port through which the node's actors use the engine
 //! - [`client`]: the engine API client

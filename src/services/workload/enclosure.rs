@@ -1,8 +1,10 @@
-//! The cgroups and the gate that let a replica's containers be stopped without the engine. The gate is a directory that
-//! every container mounts, so no container can start once it is gone.
+//! Lets a keeper or a node stop a replica's containers without the engine. The containers run in known cgroups, through
+//! which they can be killed. They also bind-mount a directory called the *gate*. Closing the gate renames that
+//! directory, so the mount fails and the containers cannot start again.
 //!
-//! Persistent containers, which outlive their replica, refer to the same gate and cgroup under every keeper. Their gate
-//! is a symlink that each keeper points at its own directory, so a keeper cannot close or remove its successor's gate.
+//! Persistent containers outlive their replica, and their mounts cannot change, so successive keepers must use the same
+//! gate path and cgroup. That path is a symlink that each keeper points at its own directory. A keeper only renames or
+//! removes its own directory, so it cannot close or remove its successor's gate.
 
 use std::{
     fs::{self, DirBuilder},
@@ -23,7 +25,7 @@ use serde::{Deserialize, Serialize};
 
 use super::cgroup::Cgroup;
 
-/// A reboot clears `/run`, which closes every gate.
+/// The parent of all gate directories. A reboot clears `/run`, which closes every gate.
 const GATES: &str = "/run/postroad-gates";
 
 /// The parent cgroup of all replicas, for the cgroupfs driver and for the systemd driver.
@@ -39,7 +41,7 @@ const CLEAR_INTERVAL: Duration = Duration::from_millis(10);
 pub(super) struct Enclosure {
     /// An adopted single container has no gate.
     pub(super) gate: Option<Gate>,
-    /// The cgroup of all containers behind the gate, if there is a gate, followed by one cgroup for each original
+    /// The cgroup of all containers that mount the gate, if there is a gate, followed by one cgroup for each adopted
     /// container.
     pub(super) groups: Vec<PathBuf>,
     /// This keeper's own directory, if the gate's path is shared with earlier and later keepers.
@@ -67,8 +69,8 @@ impl Enclosure {
     /// Like [`Self::gated`], for persistent containers. Keepers with the same `identity` get the same paths.
     pub(super) fn lasting(replica: &ReplicaId, identity: &str, driver: CgroupDriver, root: &Path) -> Self {
         let digest = postroad_trust::sha256(&[identity.as_bytes()]);
-        // The `p` keeps the cgroup from ever counting as left over. Removing it could affect the next keeper's
-        // containers.
+        // The `p` makes the name differ from the pattern that `is_left_over` matches, so the cgroup is never cleaned
+        // up. Removing it could affect the next keeper's containers.
         let name = format!("{}_p{}", slice_safe(replica), HEXLOWER.encode(&digest[..8]));
         let lasting_home = Some(Path::new(GATES).join(own_name(replica)));
         Self { lasting_home, ..Self::named(&name, format!("{GATES}/{name}"), driver, root) }
@@ -90,8 +92,8 @@ impl Enclosure {
         &self.groups[usize::from(self.gate.is_some()).min(self.groups.len())..]
     }
 
-    /// Returns the cgroups in which processes may be running. A stopped original's cgroup is excluded, because it is a
-    /// seal or is about to become one.
+    /// Returns the cgroups in which processes may be running. The cgroup of a stopped adopted container is excluded,
+    /// because it is frozen, or soon will be, to keep that container from starting again.
     pub(super) fn in_use(&self) -> Vec<PathBuf> {
         let has_stopped = |group: &PathBuf| self.originals().contains(group) && Cgroup::at(group.clone()).is_empty();
         self.groups.iter().filter(|group| !has_stopped(group)).cloned().collect()
@@ -102,9 +104,9 @@ impl Enclosure {
         self.lasting_home.as_deref().or_else(|| Path::new(&self.gate.as_ref()?.directory).parent())
     }
 
-    /// Returns whether a persistent gate points to another keeper's directory. That keeper either came first, or found
-    /// this keeper's gate closed and the cgroup empty. In both cases, whatever runs in the cgroups belongs to the other
-    /// keeper.
+    /// Returns whether the gate of persistent containers points to another keeper's directory. That keeper either
+    /// started before this one, or took over after it found this keeper's gate closed and the cgroup empty. In both
+    /// cases, whatever runs in the cgroups belongs to the other keeper.
     fn belongs_to_another(&self) -> bool {
         let Some(gate) = &self.gate else { return false };
         let Some(own) = self.lasting_home.as_deref().and_then(Path::file_name) else { return false };
@@ -116,7 +118,8 @@ impl Enclosure {
         self.gate.as_ref().map(|gate| gate.cgroup_parent.as_str()).filter(|parent| !parent.starts_with('/'))
     }
 
-    /// Opens the gate after `fill` has created its directory. Also creates the cgroup, unless systemd does that.
+    /// Calls `fill` to create the gate directory, and then links the gate's path to it, which allows containers to
+    /// start. Also creates the cgroup, unless systemd does that.
     pub(super) fn open(&self, fill: impl FnOnce(&Path) -> io::Result<()>, limits: Limits) -> io::Result<()> {
         let Some(gate) = &self.gate else { return Ok(()) };
         let Some(home) = self.home() else { return Ok(()) };
@@ -126,8 +129,8 @@ impl Enclosure {
         if self.lasting_home.is_some() {
             clear(gate)?;
         }
-        // The symlink resolves through this process's /proc directory, so the gate closes when the keeper dies, even if
-        // there is no node left to close it.
+        // The symlink's target goes through this process's /proc directory, which disappears when the keeper dies. The
+        // link then dangles, so the gate closes even if there is no node left to close it.
         symlink(format!("/proc/{}/../..{}", std::process::id(), open.display()), &gate.directory)?;
         if self.slice().is_none() {
             Cgroup::make(Path::new(&gate.cgroup))?.limit_nested(limits);
@@ -135,7 +138,8 @@ impl Enclosure {
         Ok(())
     }
 
-    /// Closes the gate, and returns whether it is now closed. Running containers keep their mounts.
+    /// Closes the gate by renaming its directory, and returns whether it is now closed. Running containers keep their
+    /// mounts, but new starts fail.
     pub(super) fn close(&self) -> bool {
         let Some(home) = self.home() else { return true };
         fs::rename(home.join("open"), home.join("closed"))
@@ -145,8 +149,9 @@ impl Enclosure {
 
     /// Kills all containers. Returns `true` only if it is certain that none is left and none can start.
     ///
-    /// The proof depends on closing the gate first. A runtime enters the cgroup before it sets up mounts, so a start
-    /// that is in progress is either killed or finds no gate.
+    /// That certainty depends on closing the gate first. A runtime enters the cgroup before it sets up mounts. A start
+    /// that is in progress is therefore either already in the cgroup, where it is killed, or has yet to mount the gate,
+    /// which fails.
     pub(super) fn kill(&self) -> bool {
         let is_closed = self.close();
         if self.belongs_to_another() {
@@ -185,7 +190,8 @@ impl Enclosure {
     }
 }
 
-/// Verifies that no earlier keeper's processes remain behind a persistent gate, and frees the gate's path.
+/// Prepares the gate of persistent containers for a new keeper: kills any processes that an earlier keeper left in the
+/// cgroup, and removes that keeper's symlink. Fails if another keeper still has the gate open.
 fn clear(gate: &Gate) -> io::Result<()> {
     // This follows the symlink, which dangles once its keeper has closed the gate or died.
     if Path::new(&gate.directory).exists() {

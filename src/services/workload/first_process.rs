@@ -83,7 +83,7 @@ impl FirstProcess {
         // The keeper is a subreaper, so the namespace's first process becomes its child once this helper has exited.
         started.wait()?;
         let pid = Pid::from_raw(pid.cast_signed()).ok_or(io::ErrorKind::InvalidData)?;
-        // If the process has exited instead, its reply contains the reason.
+        // Ignore a failed send. If the process has already exited, the reply that is read next contains the reason.
         let _ = send_blocking(&stream, replica);
         read_reply::<()>(&stream)?;
         Ok(Self { pid, stream, status: None })
@@ -102,7 +102,8 @@ impl FirstProcess {
 
     pub(super) fn kill(&self) {
         if self.status.is_none() {
-            // The PID cannot be reused until the process is reaped.
+            // This cannot signal an unrelated process, because the PID cannot be reused until the keeper reaps the
+            // process.
             let _ = kill_process(self.pid, Signal::KILL);
         }
     }

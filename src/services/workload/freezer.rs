@@ -26,11 +26,12 @@ const POLL_INTERVAL: Duration = Duration::from_millis(1);
 
 const NOT_FROZEN: &str = "the replica was not frozen";
 
-/// A cgroup's `cgroup.freeze` file. It is kept open, so that a seal that later replaces the cgroup is never thawed.
+/// A cgroup's `cgroup.freeze` file. It is kept open instead of being reopened by path. The node may replace the cgroup
+/// with a frozen one to block an adopted container from starting, and that cgroup must never be thawed.
 struct FreezeFile {
     group: PathBuf,
     file: File,
-    /// Whether the cgroup was not already frozen when the freeze began. A cgroup that a user paused stays frozen.
+    /// Whether this freeze is what froze the cgroup. A cgroup that a user had already paused is not thawed afterwards.
     is_ours: bool,
 }
 
@@ -46,8 +47,8 @@ struct Freeze {
     controls: Vec<FreezeFile>,
     /// The cgroups that did not exist at the start. systemd creates a slice only when its first container starts.
     absent: Vec<PathBuf>,
-    /// An inotify descriptor that gets an event for each write to a freeze file. It reveals a thaw even if the cgroup
-    /// was frozen again.
+    /// An inotify descriptor that gets an event for each write to a freeze file. It detects that someone thawed a
+    /// cgroup, even if they froze it again.
     writes: OwnedFd,
     _thawer: Thawer,
 }

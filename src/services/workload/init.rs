@@ -68,8 +68,8 @@ impl<'a> Init<'a> {
                 self.checks.retain(|check| *check != pid);
                 status = status.or((pid == self.program).then_some(exit));
             });
-            // Read signals after reaping. The keeper signals this process before the program, so a stop is never
-            // missed.
+            // Read pending signals after reaping. During a stop, the keeper signals this process before the program. If
+            // the program exited because of the stop, the stop signal is therefore already pending here.
             let signals = self.signals.take();
             is_stopping |= signals.contains(&system_signal(self.stop_signal).as_raw());
             if let Some(status) = status {

@@ -98,7 +98,8 @@ async fn serve_program(spec: &ReplicaSpec, mut node: Node) -> io::Result<()> {
     let mut kill_timer = KillTimer::new()?;
 
     let end = run_replica(spec, &mut node, log, &mut kill_timer).await.unwrap_or_else(ReplicaEnd::NotStarted);
-    // The node reads a failed replica's last lines as soon as it gets the report.
+    // Wait briefly for the output to be written, because the node reads a failed replica's last lines as soon as it
+    // gets the report.
     let _ = output_written.recv_timeout(LAST_LINES_WAIT);
     node.send_report(&Report::Gone(end));
     withdraw(&spec.label);
@@ -114,7 +115,8 @@ async fn run_replica(
     kill_timer: &mut KillTimer,
 ) -> Result<ReplicaEnd, StartError> {
     let signals = Signals { child: signal(SignalKind::child())?, terminate: signal(SignalKind::terminate())? };
-    // Orphans of the replica become children of the keeper, so none is left once the keeper has no child.
+    // Become a subreaper, so that the replica's orphans become children of the keeper. Once the keeper has no children,
+    // it knows that all of the replica's processes are gone.
     set_child_subreaper(Some(getpid())).map_err(io::Error::from)?;
 
     let (kind, mut containment) = prepare_containment(spec, &log)?;

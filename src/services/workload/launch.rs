@@ -57,7 +57,8 @@ pub(super) struct Launch {
     identity: Option<Identity>,
     directory: PathBuf,
     environment: Variables,
-    /// The file is read only once, so that checks get the same variables that the program started with.
+    /// The environment file. It is read only once, so that health checks get the same variables that the program
+    /// started with.
     env_file: Option<String>,
     /// The variables that the environment file cannot override.
     fixed: Variables,
@@ -179,7 +180,8 @@ impl Launch {
             }
         }
         if let Some(identity) = &self.identity {
-            // Otherwise the program could write to its output, but not open it as `/dev/stdout`.
+            // Make the user the owner of the standard streams. Otherwise the program could write to its output, but not
+            // open it as `/dev/stdout`.
             let give = |stream: BorrowedFd<'_>| fchown(stream, Some(identity.user), None);
             let given = input.map_or(Ok(()), |input| give(input.as_fd()).and_then(|()| give(io::stderr().as_fd())));
             given.and_then(|()| give(io::stdout().as_fd())).and_then(|()| identity.assume()).map_err(|error| {

@@ -16,7 +16,8 @@ use super::{
     tcp_table::{Listener, all_own_listeners, own_listeners},
 };
 
-/// Programs whose ports are opened on their behalf by a daemon outside the replica.
+/// Programs whose ports are opened by a daemon outside the replica. If a replica runs one of them, any listener counts
+/// as the replica's.
 const ENGINE_CLIENTS: [&str; 2] = ["docker", "docker-compose"];
 
 /// Caches the owner of each socket on a replica's port, by inode. The value is `None` for the replica, and otherwise
@@ -92,7 +93,8 @@ impl Owners {
         let mut known = lock(&self.0);
         known.retain(|inode, _| existing.iter().any(|listener| listener.inode == *inode));
         for listener in existing {
-            // Another process may have passed its socket to the replica in the meantime.
+            // Recheck a socket that is cached as another process's, because that process may have passed it to the
+            // replica since.
             let foreign_owner = if known.get(&listener.inode) == Some(&None) || is_own(&members(), listener) {
                 known.insert(listener.inode, None);
                 None

@@ -66,8 +66,8 @@ pub enum ContainmentKind {
     Cgroup,
     /// A PID namespace alone.
     PidNamespace,
-    /// No node requests this, and keepers reject it. The variant remains so that messages that contain it can be
-    /// parsed.
+    /// No longer supported. Nodes never request this kind, and keepers reject it. The variant remains so that messages
+    /// that contain it can be parsed.
     Reaper,
 }
 
@@ -126,15 +126,15 @@ pub struct ProcessSetup {
     pub secrets: Vec<ReplicaSecret>,
     /// The host's `workload.users`. `None` allows every user that the node can switch to.
     pub allowed_users: Option<Vec<String>>,
-    /// For a one-off, the epoch to put in its environment instead of the epoch in its label.
+    /// For the replica of a one-off command, the epoch to put in its environment instead of the epoch in its label.
     #[doc(hidden)]
     #[serde(skip_serializing_if = "Option::is_none")]
     pub epoch: Option<Epoch>,
 }
 
-/// A wrapper that a keeper from release 0.1.0 cannot parse. systemd starts keepers from the binary on disk, which may
-/// be older than the node. Without the wrapper, such a keeper would ignore the setup and run the replica as the node's
-/// user.
+/// Wraps a specification that has a setup, so that a keeper from release 0.1.0 fails to parse it. Such a keeper would
+/// otherwise ignore the setup and run the replica as the node's user. A node can get such a keeper because systemd
+/// starts keepers from the binary on disk, which may be older than the node.
 #[derive(Serialize, Deserialize)]
 enum Start<T> {
     WithSetup(T),
@@ -183,8 +183,8 @@ pub(super) enum Action {
         timeout: Duration,
     },
     Reload(ProcessSignal),
-    /// The reply only confirms that the command's helper process was started. The helper reports the rest to the node's
-    /// `socket`.
+    /// Run an operator's command. The reply only confirms that the command's helper process was started. The helper
+    /// reports the rest to the node's `socket`.
     Command {
         socket: String,
         words: Vec<String>,
@@ -239,9 +239,9 @@ pub enum ReplicaEnd {
         /// The exit status, or 128 plus the signal number if the program was killed by a signal.
         status: u8,
     },
-    /// The replica was stopped by an order, or because the host is shutting down.
+    /// The replica was stopped at the node's request, or because the host is shutting down.
     Stopped,
-    /// The replica was killed by an order.
+    /// The replica was killed at the node's request.
     Killed,
     /// The replica's deadline expired.
     Expired,
@@ -261,7 +261,7 @@ pub enum ReplicaEnd {
 /// The reason why a replica did not start. Nothing of the replica is left behind.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum StartError {
-    /// The lease does not last longer than it would take to stop the replica.
+    /// The lease expires too soon: there would not be enough time to stop the replica.
     TooLate,
     /// The program could not be executed.
     NotExecuted {
@@ -355,13 +355,13 @@ pub struct KeeperRecord {
     pub(super) group: Option<PathBuf>,
     /// The limits that are in effect.
     pub(super) limits: Limits,
-    /// Keepers from release 0.1.0 ignore every [`Request`].
+    /// Whether the keeper handles a [`Request`]. Keepers from release 0.1.0 ignore all of them.
     #[serde(default)]
     pub(super) takes_requests: bool,
-    /// Keepers from release 0.2.0 ignore [`Action::Command`].
+    /// Whether the keeper handles [`Action::Command`]. Keepers from release 0.2.0 ignore it.
     #[serde(default)]
     pub(super) takes_commands: bool,
-    /// Keepers from earlier releases ignore every [`Pause`].
+    /// Whether the keeper handles a [`Pause`]. Keepers from earlier releases ignore it.
     #[serde(default)]
     pub(super) takes_pauses: bool,
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -372,7 +372,7 @@ pub struct KeeperRecord {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct ContainerRecord {
     pub(super) enclosure: Enclosure,
-    /// The IDs of the original containers. Empty if there is no original.
+    /// The IDs of the adopted containers, if there are any.
     pub(super) original: Vec<String>,
     /// The limits that the workload requests.
     pub(super) limits: Limits,

@@ -26,7 +26,8 @@ pub use crate::deprecated::in_workload_output_log::*;
 /// That is enough to see what led to a crash, and a hundred workloads still fit on any disk.
 const FILE_BYTES_MAX: u64 = 8 << 20;
 
-/// The end of a file that is reserved for finishing its last line, so that a rotation does not split the line.
+/// The space at the end of a file that is reserved for finishing its last line, so that a rotation does not split the
+/// line.
 const LAST_LINE_BYTES_MAX: u64 = 64 << 10;
 
 fn open(path: &Path) -> io::Result<File> {
@@ -48,7 +49,8 @@ impl Current {
         Ok(Self { times: Times::create(path, identity(&file.metadata()?)).ok(), file })
     }
 
-    /// Whether this is still the file at `path`. During a rollout, the other keeper may have rotated it.
+    /// Whether this is still the file at `path`. During a rollout, two keepers write to the log, and the other one may
+    /// have rotated it.
     fn is_at(&self, path: &Path) -> bool {
         let own = self.file.metadata().map(|metadata| identity(&metadata));
         fs::metadata(path).is_ok_and(|metadata| own.is_ok_and(|own| own == identity(&metadata)))
@@ -67,8 +69,8 @@ impl Current {
         Ok((last != *b"\n" && size + rest_of_line as u64 <= FILE_BYTES_MAX).then_some(rest_of_line))
     }
 
-    /// Renames the full file, unless another writer is doing so. A second rename would replace the full file with the
-    /// new one. This never waits for the lock, because its holder may be frozen.
+    /// Renames the full file, unless another writer is doing so. A second rename would overwrite the rotated file with
+    /// the new, nearly empty one. This never waits for the lock, because the process that holds it may be frozen.
     fn rotate(self, path: &Path) -> io::Result<()> {
         let is_contended = matches!(self.file.try_lock(), Err(fs::TryLockError::WouldBlock));
         let is_overdue = self.file.metadata()?.len() > 2 * FILE_BYTES_MAX;
@@ -103,8 +105,8 @@ pub(super) fn append(text: &[u8], time: WallTime, path: &Path, current: &mut Opt
     Ok(length)
 }
 
-/// Writes output to disk. The replica keeps running if a write fails, so that output is lost and a marker line records
-/// the gap.
+/// Writes output to disk. If a write fails, the replica keeps running and that output is lost. A marker line later
+/// records the gap.
 pub(super) struct Log<A> {
     append: A,
     /// The timestamp of the output that is being written.
@@ -183,7 +185,7 @@ pub(super) fn write_to(path: &Path, output: PipeReader) -> io::Result<Receiver<(
     Ok(end)
 }
 
-/// The size of one read. It holds a few thousand lines, and fits in one page that is sent to another node.
+/// The size of one read. It covers a few thousand lines, and fits in one page of output that is sent to another node.
 const PART_BYTES_MAX: u64 = 256 << 10;
 
 /// How long a reader waits for the timestamp of the newest line, which is recorded just after the line itself.
@@ -243,7 +245,7 @@ fn read_part(path: &Path, mut file: &File, after: Option<u64>, before: Option<u6
     file.seek(SeekFrom::Start(start))?;
     let mut bytes = Vec::new();
     file.take(PART_BYTES_MAX.min(length - start)).read_to_end(&mut bytes)?;
-    // A full part may not contain any newline.
+    // End the part after its last complete line. A part of the maximum size that has no newline is returned as it is.
     let end = match bytes.iter().rposition(|byte| *byte == b'\n') {
         _ if before.is_some() && start + bytes.len() as u64 == length => bytes.len(),
         Some(at) => at + 1,

@@ -1,7 +1,7 @@
 //! Buffers a replica's output between its pipe and its log file, so that a stalled disk does not block the replica.
 //!
-//! A replica that only writes faster than the disk waits, and loses nothing. Output is dropped only when the queue is
-//! full and the disk has accepted nothing for [`STALL_TIME`].
+//! If the replica merely writes faster than the disk, it is blocked until there is space, and loses nothing. Output is
+//! dropped only when the queue is full and the disk has accepted nothing for [`STALL_TIME`].
 
 use std::{
     collections::VecDeque,
@@ -83,7 +83,7 @@ impl OutputQueue {
         }
         let lost = mem::take(&mut state.lost);
         match state.chunks.back_mut() {
-            // Each chunk costs the writer several system calls.
+            // Append to the last chunk if possible, because each chunk costs the writer several system calls.
             Some(last) if lost == 0 && last.time == time && last.text.len() < READ_BYTES => {
                 last.text.extend_from_slice(text);
                 state.bytes += text.len();

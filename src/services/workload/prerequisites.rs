@@ -34,7 +34,8 @@ fn find_missing_path(program: &ProgramSpec) -> Option<String> {
     ];
     for (what, path) in needed {
         let Some(path) = path else { continue };
-        // The home directory and an optional environment file are written without a leading slash.
+        // Check only absolute paths. This skips the home directory and an optional environment file, whose settings do
+        // not start with a slash.
         if path.starts_with('/') && matches!(Path::new(path).try_exists(), Ok(false)) {
             return Some(format!("the {what} {path} does not exist on that host"));
         }

@@ -52,7 +52,8 @@ const KILL_RETRY_INTERVAL: Duration = Duration::from_millis(10);
 /// How long after a check's timeout its reply may arrive. The command has to be killed first, even on a busy host.
 const CHECK_RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The queue size for unread replies. A node has at most one check, reload, hold and freeze in flight for each replica.
+/// The queue size for unread replies. For each replica, a node has at most one request of each kind in flight: health
+/// check, reload, container registration and freeze.
 const RESPONSES_MAX: usize = 16;
 
 /// The error for a request to a replica that has stopped.
@@ -153,8 +154,8 @@ impl Replicas {
             Ok((Some(Report::Gone(_)), ..)) => Err(StartError::TooLate),
             silent => {
                 let error = if silent.is_ok() { "it has stopped" } else { "it is not responding" };
-                // Closing the connection cancels the start, because a keeper writes its record first and then starts
-                // nothing if its connection is closed.
+                // Closing the connection cancels the start. A keeper writes its record first and then checks the
+                // connection, so it either starts nothing or has left a record, which is read below.
                 drop(silent);
                 if let Some(mut child) = child {
                     child.kill().await?;
@@ -206,7 +207,8 @@ impl Replicas {
         if let Ok(Some(replica)) = timeout(RESPONSE_TIMEOUT, response).await {
             return Ok(replica);
         }
-        // A connection whose other end is closed makes `watch` treat the keeper as dead.
+        // There is no keeper to talk to. Pass `watch` a connection whose other end is closed, so that it treats the
+        // keeper as dead.
         let (reports, orders) = split(UnixStream::pair()?.0);
         Ok(self.watch(record, reports, orders))
     }
@@ -317,7 +319,8 @@ impl RunningReplica {
         let looking = tokio::task::spawn_blocking(move || {
             self.listeners.check(port, || match self.containers() {
                 Some(containers) => containers.enclosure.cgroups().flat_map(|group| group.processes()).collect(),
-                // Orphans become children of the namespace's first process.
+                // This finds all of the replica's processes, because orphans become children of the namespace's first
+                // process.
                 None => self.record.first.descendants(),
             })
         });
@@ -390,8 +393,8 @@ impl RunningReplica {
         let ended = end.wait_for(Option::is_some).await.ok().and_then(|end| end.clone());
         match ended {
             Some(end) => end,
-            // Another node process has taken over the keeper, or this node is stopping. Either way, the stop cannot be
-            // proven here.
+            // Another node process has connected to the keeper, or this node is stopping. Either way, this process will
+            // never get proof that the replica has stopped, so it must not report a stop.
             None => std::future::pending().await,
         }
     }
@@ -401,12 +404,12 @@ fn read_record(path: &Path) -> Option<KeeperRecord> {
     read(&fs::read_to_string(path).ok()?)
 }
 
-/// Kills whatever a dead keeper left behind. There is no timeout, because anything that is not proven gone may still be
-/// running.
+/// Kills whatever a dead keeper left behind. It retries without a timeout, because the replica must not be reported as
+/// stopped while any of its processes may still be running.
 async fn kill_orphans(record: &KeeperRecord, directory: &Path) {
     let group = record.group.clone().map(Cgroup::at);
     let enclosure = record.containers.as_ref().map(|containers| &containers.enclosure);
-    // Nothing survives a reboot, after which the recorded PIDs belong to other processes.
+    // Skip a record from an earlier boot. Its processes are gone, and its PIDs now belong to other processes.
     while record.boot == boot() {
         let mut is_gone = record.keeper.kill() && record.first.kill();
         if let Some(group) = &group {

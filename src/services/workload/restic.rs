@@ -67,7 +67,8 @@ const LOCK_STALE_AFTER: Duration = Duration::from_mins(30);
 const TAG: &str = "postroad";
 const WARM_UP_TAG: &str = "postroad-warm-up";
 
-/// The timestamp of warm-up snapshots. It is earlier than any backup, so restic's `latest` skips a leftover warm-up.
+/// The timestamp of warm-up snapshots, which only upload data in advance. It is earlier than any backup, so restic's
+/// `latest` skips a leftover warm-up.
 const WARM_UP_TIME: WallTime = WallTime(0).after(Duration::from_hours(24));
 
 /// The maximum number of snapshots removed in one night, which limits the length of the command line.
@@ -326,7 +327,8 @@ impl Restic {
         };
         let (mut ended, mut made) = self.store(&call(&["--"]), taken).await?;
         if !ended.has_succeeded() && ended.may_have_damaged_parent() {
-            // Without the previous snapshot, restic reads every file and uploads what the repository is missing.
+            // Retry with `--force`, which ignores the previous snapshot. restic then reads every file, and uploads what
+            // the repository is missing.
             (ended, made) = self.store(&call(&["--force", "--"]), taken).await?;
         }
         self.require_success(&ended)?;

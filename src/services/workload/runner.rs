@@ -157,7 +157,8 @@ impl SystemReplica {
                             biased;
                             end = replica.ended() => break end,
                             Some(order) = received.recv() => {
-                                // Ignore errors, because the replica is stopped even if its keeper is dead or hung.
+                                // Ignore errors. Even if the keeper is dead or hung, the replica is stopped by its
+                                // deadline.
                                 let _ = replica.order(order);
                             }
                         }

@@ -2,7 +2,8 @@
 //!
 //! For a process, the files are on a ramfs in the replica's own mount namespace. A ramfs is never swapped, the host
 //! sees only an empty directory, and the kernel removes the files when the replica's last process exits. For
-//! containers, the files are in the gate, because the engine must be able to find them.
+//! containers, the engine must be able to find the files, so they are in the gate: the directory under `/run` that the
+//! replica's containers mount.
 
 use std::{
     env,
@@ -39,8 +40,8 @@ pub(super) fn provide(files: &[(&str, &[u8])], owner: Option<&Identity>) -> io::
     Ok(directory)
 }
 
-/// Creates a gate directory with the secret files that all containers share. Any user in a container can read them,
-/// while the gate's parent directory keeps the host's users out.
+/// Creates a replica's gate directory, with the secret files that all of its containers share. The files are readable
+/// by any user in a container. Users on the host cannot reach them, because the parent directory is private.
 pub(super) fn provide_in_gate(gate: &Path, secrets: &[ReplicaSecret]) -> io::Result<()> {
     let directory = gate.join("secrets");
     fs::create_dir_all(&directory)?;

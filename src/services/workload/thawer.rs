@@ -1,6 +1,6 @@
 //! A helper process that lives for one freeze, and thaws the replica if the keeper cannot. The kernel has no timeout
-//! for a freeze. Without this helper, a replica would stay frozen if its keeper were suspended, or died while its
-//! containers were not tied to it.
+//! for a freeze. Without this helper, a replica would stay frozen if its keeper were suspended, or if the keeper died
+//! and the containers outlived it.
 //!
 //! The keeper sends the helper each open `cgroup.freeze` file, then a message without a file, and then the deadline.
 //! One more byte means that the keeper has thawed the replica itself.

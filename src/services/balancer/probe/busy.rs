@@ -16,7 +16,8 @@ use tokio::{
 
 use super::{connect, refusal::Login, session::Session};
 
-/// After this percentage of its timeout a probe counts as slow, and a second connection tries a handshake.
+/// After this percentage of its timeout, a probe counts as slow. A second connection then tries a handshake, to find
+/// out whether the node is busy or dead.
 const SLOW_PERCENT: u32 = 40;
 
 /// After this percentage of the timeout, the probe stops waiting for a node that responded to the handshake. The
@@ -26,8 +27,8 @@ const BUSY_PERCENT: u32 = 85;
 /// PostgreSQL's GSSAPI encryption request. The server replies with one byte and logs nothing.
 const GSS_REQUEST: [u8; 8] = [0, 0, 0, 8, 0x04, 0xd2, 0x16, 0x30];
 
-/// How long later probes keep reusing a queued attempt. The limit exists because the attempt's connection may have died
-/// silently.
+/// How long later probes keep waiting for a queued attempt instead of starting a new one. The limit exists because the
+/// attempt's connection may have died silently.
 const ATTEMPT_RETENTION: Duration = Duration::from_secs(30);
 
 /// A login and its queries, which may outlive the probe that started them.

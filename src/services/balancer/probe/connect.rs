@@ -29,15 +29,16 @@ pub(super) async fn tcp(settings: &ProbeSettings, address: SocketAddr) -> Result
         socket(settings.source, address)?.connect(address).await.map_err(|error| refused(address, &error))?;
     stream.set_nodelay(true).map_err(lost)?;
     if settings.proxy_protocol {
-        // Use LOCAL because the balancer itself is the client, so the account's host is the balancer's address (DB-17).
+        // Send a LOCAL header, because the balancer itself is the client. The server then matches the account against
+        // the balancer's own address (DB-17).
         let written = stream.write_all(&Header::Local.encode()).await;
         written.map_err(|error| ProbeError::new(ProbeErrorKind::HandshakeClosed, error))?;
     }
     Ok(stream)
 }
 
-/// Checks that something listens at `address` without the server process noticing. The kernel delays the final ACK of
-/// the TCP handshake and sends a reset instead.
+/// Checks that something listens at `address` without the server process noticing. The kernel is told to delay the
+/// final ACK of the TCP handshake, and the socket is reset before that ACK is sent.
 pub(super) async fn check_listening(source: Option<IpAddr>, address: SocketAddr) -> Result<(), ProbeError> {
     let socket = socket(source, address)?;
     SockRef::from(&socket).set_tcp_quickack(false).map_err(lost)?;
@@ -77,7 +78,7 @@ impl ConnectionTask {
     pub(super) fn spawn(work: impl Future + Send + 'static) -> Self {
         let (alive, dropped) = oneshot::channel();
         let ended = async {
-            // Nothing is ever sent.
+            // Nothing is ever sent on this channel, so this completes when the `ConnectionTask` is dropped.
             let _ = dropped.await;
             sleep(CLOSE_GRACE).await;
         };

@@ -14,7 +14,7 @@ use super::row::{Row, number, only, text, yes};
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Columns {
     pub query: String,
-    /// The node's id.
+    /// The column with the node's id.
     pub identity: String,
     pub epoch: String,
     pub role: String,
@@ -24,16 +24,16 @@ pub struct Columns {
     pub role_secondary: String,
     /// The value of the role column on a standalone server.
     pub role_none: String,
-    /// Whether it takes writes.
+    /// The column that shows whether the node accepts writes.
     pub writable: Option<String>,
-    /// The replicas that stream from it.
+    /// The column with the replicas that stream from the node.
     pub replicas: Option<String>,
-    /// The position of its log.
+    /// The column with the node's log position.
     pub position: Option<String>,
-    /// Open connections.
+    /// The column with the number of open connections.
     pub connections: Option<String>,
     pub connections_max: Option<String>,
-    /// Active sessions.
+    /// The column with the number of active sessions.
     pub active: Option<String>,
 }
 

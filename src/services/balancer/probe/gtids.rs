@@ -64,9 +64,9 @@ impl Gtids {
         }
     }
 
-    /// Counts only the transactions that the primary also has, because local transactions and those from other sources
-    /// would hide lag. Transactions that originated on the primary always count, because it may have written them since
-    /// it was last probed.
+    /// Counts a replica's transactions that the primary also has. Local transactions and those from other sources are
+    /// excluded, because they would hide lag. Transactions that originated on the primary always count, because the
+    /// primary may have written them since it was last probed.
     pub(super) fn count_shared_with(&self, primary: &Self) -> u64 {
         match (self, primary) {
             (Self::Mysql { sources: applied, .. }, Self::Mysql { server, sources: written }) => {
@@ -83,8 +83,9 @@ impl Gtids {
     }
 }
 
-/// Returns a replica's progress in the domain of the primary's `last` transaction. Numbers increase only per server,
-/// and unrelated servers share domain 0 by default, so only servers whose transactions the primary has are counted.
+/// Returns a replica's progress in the domain of the primary's `last` transaction. Sequence numbers are only ordered
+/// within one server, and unrelated servers share domain 0 by default. Transactions therefore count only if they come
+/// from a server that the primary also has transactions from.
 fn reached_in_domain(applied: &[Gtid], primary: u64, last: Gtid, of_primary: &[Gtid]) -> u64 {
     let own = applied.iter().filter(|gtid| gtid.domain == last.domain && gtid.server == primary);
     let mut reached = own.map(|gtid| gtid.number).max().unwrap_or_default();

@@ -30,8 +30,8 @@ const ACTIVE: &str = "(SELECT COUNT(*) FROM information_schema.processlist
 const STATUS: &str = "'SLAVES_RUNNING', 'SLAVE_RUNNING', 'WSREP_PROVIDER_NAME', 'WSREP_READY', 'WSREP_CLUSTER_STATUS',
          'WSREP_LOCAL_STATE_COMMENT', 'WSREP_CLUSTER_STATE_UUID', 'WSREP_CLUSTER_SIZE', 'WSREP_GCOMM_UUID'";
 
-/// The MariaDB-specific columns. Its replica status needs an extra privilege, so the probe reads its threads and status
-/// variables instead.
+/// The MariaDB-specific columns. Reading MariaDB's replica status needs an extra privilege, so the probe reads the
+/// process list and status variables instead.
 const MARIADB: &str = "@@global.gtid_current_pos AS written, @@global.gtid_slave_pos AS replayed,
        CONCAT_WS(',', @@global.gtid_slave_pos, @@global.gtid_binlog_state) AS known,
        (SELECT COUNT(*) FROM information_schema.processlist WHERE command IN ('Slave_IO', 'Slave_SQL')) AS replicating";
@@ -108,7 +108,7 @@ pub(super) async fn run_probe(
        (SELECT GROUP_CONCAT(variable_name, '=', variable_value) FROM {status} WHERE variable_name IN ({STATUS})) AS status"
     );
     let row = only(session.rows(&query).await?)?;
-    // The monitoring account may be an administrator, and offline mode still admits administrators.
+    // Check for offline mode explicitly. It still admits administrators, and the monitoring account may be one.
     if yes(&row, "offline").unwrap_or(false) {
         return Err(ProbeError::new(ProbeErrorKind::Offline, "offline_mode is on"));
     }
@@ -135,7 +135,8 @@ pub(super) async fn run_probe(
     };
     if let Some(sources) = dialect.sources {
         match session.rows(sources(version)).await {
-            // Without either privilege, a replica would look like a primary.
+            // If the replica status is denied, rely on the process list. That needs the PROCESS privilege, without
+            // which a replica would look like a primary, so the probe fails if both are denied.
             Err(failure) if failure.cause.is_refusal() && can_list_sessions(session).await? => {
                 refused = Some(failure);
                 gaps.streams = source.replicates;
@@ -177,7 +178,7 @@ pub(super) async fn run_probe(
     }
     Ok(ProbeAnswer {
         address,
-        // Galera nodes usually share one `server_id`.
+        // Do not use `server_id` as the identity of Galera nodes, because they usually share one.
         identity: galera.is_none().then(|| identity.to_owned()),
         server: galera.as_ref().and(text(&status, "wsrep_gcomm_uuid").ok()).map(str::to_owned),
         cluster: None,
@@ -230,7 +231,8 @@ fn galera(status: &Row) -> Option<Galera> {
     })
 }
 
-/// Whether a Galera node serves queries. A donor does, even while it catches up afterwards.
+/// Whether a Galera node serves queries. A donor (the source of a state transfer) does, even while it catches up
+/// afterwards.
 fn galera_serves(status: &Row) -> bool {
     let value = |name| text(status, name).unwrap_or_default();
     (value("wsrep_cluster_status"), value("wsrep_ready")) == ("Primary", "ON")
@@ -256,7 +258,7 @@ impl Source {
         let mut source = Self { replicates: false, streams_as: None };
         for row in rows {
             let column = |new, old| text(row, new).or_else(|_| text(row, old)).unwrap_or_default();
-            // The primary of a replication group has such channels too.
+            // Skip group replication channels, because the group's primary has them too.
             if text(row, "channel_name").is_ok_and(|name| name.starts_with("group_replication_")) {
                 continue;
             }
@@ -329,7 +331,8 @@ async fn replicas(
     let replica = |host: &str| match host.rsplit_once(':').map_or(host, |(host, _)| host).parse() {
         _ if dialect.sources.is_some() => Replica::Name(source_name(identity)),
         Ok(address) => Replica::Address(address),
-        // The server shows a host name instead of an address. Rely on the replica's own report and its lag.
+        // The server shows a host name instead of an address, so the replica cannot be identified. Rely on the
+        // replica's own report and its lag.
         Err(_) => Replica::Name(SOME_SOURCE.to_owned()),
     };
     Ok(rows.iter().take(REPLICAS_MAX).filter_map(|row| text(row, "host").ok()).map(replica).collect())

@@ -54,8 +54,8 @@ pub(super) async fn open(
     address: SocketAddr,
 ) -> Result<(Conn, ConnectionTask), ProbeError> {
     let mut far = connect::tcp(settings, address).await?;
-    // Until the greeting arrives, make a close reset the connection. A stalled server does not count a connection that
-    // was reset in its backlog as an abandoned handshake.
+    // Until the greeting arrives, closing the socket sends a reset. If a stalled server later finds a reset connection
+    // in its backlog, it does not count that as an abandoned handshake.
     SockRef::from(&far).set_linger(Some(Duration::ZERO)).map_err(lost)?;
     let (_, greeting) = read(&mut far).await.map_err(io_failure)?;
     SockRef::from(&far).set_linger(None).map_err(lost)?;
@@ -86,7 +86,8 @@ pub(super) async fn open(
 /// fails, but that process gains nothing because it still has to log in itself.
 enum LocalListener {
     Plain(TcpListener),
-    /// Some authentication methods send the plain password over TLS. The driver does the same over a Unix socket.
+    /// Used if the connection to the server has TLS. Some authentication methods then expect the plain password, and
+    /// the driver sends that over a Unix socket just as it would over TLS.
     Encrypted(UnixListener),
 }
 
@@ -143,7 +144,8 @@ async fn forward_login(
     // The TLS request uses a sequence number that the driver does not know about, so later packets are renumbered.
     let shift = u8::from(encrypts);
     if let Err(reason) = trusted {
-        // Log in with a dummy user name and no password.
+        // The server is not trusted. Complete the handshake with a dummy user name and no password, so that it does not
+        // count as abandoned.
         let nobody = [&login[..LOGIN_HEAD_BYTES], b"postroad-declined\0\0mysql_native_password\0\0"].concat();
         finish_login(&mut far, 1 + shift, &nobody).await;
         return Err(ProbeError::new(ProbeErrorKind::Tls, reason));
@@ -183,8 +185,8 @@ async fn finish_login(far: &mut impl Stream, mut number: u8, first: &[u8]) {
     }
 }
 
-/// Returns the authentication method that the server requests if the driver does not support it. The driver panics on
-/// some methods.
+/// If the server requests an authentication method that the driver does not support, returns its name. This must be
+/// caught here, because the driver panics on some methods.
 fn unknown_method(packet: &[u8]) -> Option<String> {
     let name = packet.strip_prefix(&[OTHER_METHOD])?.split(|byte| *byte == 0).next()?;
     let is_known = name == b"mysql_native_password" || name == b"caching_sha2_password";
@@ -227,7 +229,7 @@ fn io_failure(error: io::Error) -> ProbeError {
 /// Returns an error if the packet is a server error.
 fn check(packet: &[u8]) -> Result<(), ProbeError> {
     let [ERROR, low, high, rest @ ..] = packet else { return Ok(()) };
-    // `#` and the SQL state.
+    // Skip the `#` and the five-character SQL state.
     let message = if rest.starts_with(b"#") { rest.get(6..).unwrap_or_default() } else { rest };
     Err(server_failure(u16::from_le_bytes([*low, *high]), &String::from_utf8_lossy(message), true))
 }
@@ -240,7 +242,8 @@ pub(super) fn driver_failure(error: &mysql_async::Error, handshake: bool) -> Pro
     }
 }
 
-/// An error from the server shows that it is alive, unless the error says that it accepts no clients.
+/// Classifies an error from the server. Such an error shows that the server is alive, unless it says that the server is
+/// not accepting clients.
 fn server_failure(code: u16, message: &str, handshake: bool) -> ProbeError {
     let cause = match code {
         1040 | 1135 => ProbeErrorKind::Saturated,

@@ -77,7 +77,8 @@ async fn run_probe(
     }
 }
 
-/// The tag may be a boolean, string or number, depending on how it is written in Patroni's configuration.
+/// Returns whether Patroni's `noloadbalance` tag is set. The tag may be a boolean, string or number, depending on how
+/// it is written in Patroni's configuration.
 fn has_no_load_balance(body: &[u8]) -> bool {
     let state: Value = serde_json::from_slice(body).unwrap_or_default();
     let tag = state["tags"]["noloadbalance"].to_string().to_lowercase();

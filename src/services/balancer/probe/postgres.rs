@@ -57,7 +57,7 @@ pub(super) async fn run_probe(session: &mut Session, address: SocketAddr) -> Res
     };
     Ok(ProbeAnswer {
         address,
-        // `cluster_name` is the same on all servers in Debian and under Patroni.
+        // `cluster_name` cannot identify a server, because it is the same on all servers in Debian and under Patroni.
         identity: None,
         server: Some(text(&row, "server")?.to_owned()),
         cluster: Some(text(&row, "cluster")?.to_owned()),
@@ -111,7 +111,7 @@ fn replicas(list: &str) -> Result<Vec<Replica>, ProbeError> {
 /// shows the connection string as it was used (`name=value …`), or as it is configured after a timeline change.
 fn receiver_name(connection: &str, cluster_name: &str) -> String {
     const KEY: &str = "application_name=";
-    // `fallback_application_name` is the default below.
+    // Skip matches inside `fallback_application_name`. Its value is the default that is applied below.
     let mut given = connection.match_indices(KEY).filter(|(at, _)| !connection[..*at].ends_with('_'));
     let name = given.next().map_or("", |(at, _)| {
         let rest = &connection[at + KEY.len()..];

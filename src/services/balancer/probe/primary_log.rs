@@ -12,8 +12,9 @@ use tokio::{
 
 use super::gtids::Gtids;
 
-/// After a handover, all nodes are probed concurrently and a replica may respond before its primary. The replica's
-/// probe then waits at most the probe timeout divided by this number, so that it does not time out itself.
+/// Limits how long a replica's probe waits for the primary's first response, to the probe timeout divided by this
+/// number. After a handover, all nodes are probed concurrently, so a replica may respond first. The limit keeps the
+/// replica's probe from timing out itself.
 const FIRST_RESPONSE_SHARE: u32 = 4;
 
 #[derive(Debug, Default)]
@@ -27,8 +28,8 @@ struct State {
     /// The most recent primary and the time when it was chosen. Like the position history, it is kept while there is no
     /// primary.
     chosen: Option<(String, Instant)>,
-    /// The transactions of each node that has reported the primary role since the last change, and so may be chosen
-    /// next.
+    /// The transactions of each node that has reported the primary role since the primary last changed. Any of them may
+    /// be chosen next.
     written: BTreeMap<String, Gtids>,
 }
 

@@ -51,11 +51,12 @@ impl Refusal {
     /// rejections continue.
     pub(super) fn after(before: Option<Self>, login: &Login, failure: &ProbeError, now: Instant) -> Option<Self> {
         if !failure.cause.is_refusal() && failure.cause != ProbeErrorKind::Header {
-            // A server that was down may come back with a different configuration.
+            // The failure is not a rejection, so the server is probably down. Reset the backoff for its address,
+            // because it may come back with a different configuration.
             return before.filter(|before| before.login.address != login.address);
         }
-        // The backoff does not grow for a full or closed server. It gets no reads, so its recovery must be noticed
-        // quickly.
+        // Do not increase the backoff for a full or closed server. It gets no reads in the meantime, so its recovery
+        // must be noticed quickly.
         let before = before.filter(|before| before.login.is_same(login) && !failure.cause.affects_applications());
         let since = before.map_or(now, |before| before.since);
         let pause = (now.duration_since(since) / 2).clamp(*LOGIN_PAUSE.start(), *LOGIN_PAUSE.end());

@@ -80,8 +80,9 @@ fn mysql_texts(row: mysql_async::Row) -> Row {
 async fn mysql(login: &Login, password: Option<&str>) -> Result<Session, ProbeError> {
     let (mut connection, carrier) = mysql_login::open(&login.settings, password, login.address).await?;
     if matches!(login.settings.engine, Engine::Mariadb | Engine::Mysql) {
-        // Otherwise a partitioned Galera node fails the very query that would reveal the partition. Other servers
-        // reject the variable, and any other error recurs on the next query.
+        // Disable `wsrep_sync_wait`, or a partitioned Galera node would fail the very query that reveals the partition.
+        // Errors are ignored, because other servers do not have this variable, and any other error recurs on the next
+        // query.
         let _ = connection.query_drop("SET SESSION wsrep_sync_wait = 0").await;
     }
     Ok(Session::Mysql { connection: Box::new(connection), _carrier: carrier })
@@ -141,7 +142,8 @@ fn postgres_failure(error: &tokio_postgres::Error, handshake: bool) -> ProbeErro
     ProbeError::new(cause, text)
 }
 
-/// An error from the server shows that it is alive, unless the error says that it accepts no clients.
+/// Classifies an error from the server. Such an error shows that the server is alive, unless it says that the server is
+/// not accepting clients.
 fn postgres_cause(code: &SqlState, message: &str, routine: Option<&str>, handshake: bool) -> ProbeErrorKind {
     match code.code() {
         "08P01" => pooler_cause(message),

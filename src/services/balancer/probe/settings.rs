@@ -13,14 +13,14 @@ pub type Authorities = Arc<[CertificateDer<'static>]>;
 /// Whether probes use TLS.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Tls {
-    /// If the node offers it.
+    /// Use TLS if the node offers it.
     Preferred,
-    /// Always.
+    /// Always use TLS.
     Required {
         /// The CAs that sign the nodes' certificates. If `None`, certificates are not verified.
         ca: Option<Authorities>,
     },
-    /// Never.
+    /// Never use TLS.
     Disabled,
 }
 
@@ -65,7 +65,7 @@ pub struct ProbeSettings {
     pub circular_replication: bool,
     /// The query of a custom engine.
     pub columns: Option<Columns>,
-    /// Patroni, if its leader lock decides who takes writes.
+    /// The Patroni settings, if Patroni's leader lock decides which node receives writes.
     pub patroni: Option<Patroni>,
     /// The overall timeout of a probe.
     pub timeout: Duration,

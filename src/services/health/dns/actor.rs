@@ -37,7 +37,8 @@ use super::{
 
 pub(super) const ID: &str = "dns";
 
-/// Lookups are queued, so the last of a thousand may wait for minutes behind a slow resolver.
+/// The timeout for a name lookup. It is long because lookups are queued, so the last of a thousand may wait for minutes
+/// behind a slow resolver.
 const RESOLVE_TIMEOUT: Duration = Duration::from_mins(5);
 
 /// Reads the current routes and ingress host names.
@@ -61,7 +62,7 @@ impl Sockets {
     }
 }
 
-/// Starts the actor. It reads `routes` at each start, and must be sent their changes.
+/// Starts the actor. It reads `routes` each time that it starts, and the caller must send it all later changes.
 pub(super) fn start(
     supervisor: &SupervisorHandle,
     sockets: Arc<Sockets>,

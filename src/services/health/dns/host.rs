@@ -24,7 +24,7 @@ use super::actor::own_addresses;
 pub struct SystemDnsHost {
     command: Option<PathBuf>,
     has_responder: bool,
-    /// The ingress's own address, with the port that clients dial.
+    /// The ingress's listen address, but with the port that clients connect to.
     listener: Option<SocketAddr>,
     configured: Vec<IpAddr>,
     advertised: Option<String>,
@@ -32,7 +32,7 @@ pub struct SystemDnsHost {
 
 impl SystemDnsHost {
     /// # Errors
-    /// `CONFIG_INVALID` if `health.dns_addresses` cannot be used.
+    /// Returns `CONFIG_INVALID` if `health.dns_addresses` is invalid.
     pub fn new(config: &Config) -> Result<Self, Failure> {
         let configured = parse_addresses(config.health.dns_addresses.as_deref().unwrap_or_default())?;
         let http = &config.http;
@@ -87,7 +87,8 @@ fn parse_addresses(text: &str) -> Result<Vec<IpAddr>, Failure> {
 fn choose_public(listen: IpAddr, candidates: &[IpAddr]) -> Vec<IpAddr> {
     let public = || candidates.iter().copied().filter(|ip| is_publishable(*ip) && !is_private(*ip));
     let mut chosen = Vec::from_iter(public().find(IpAddr::is_ipv4));
-    // Behind NAT, an AAAA record alone would replace the A record that most clients need.
+    // Behind NAT, the public IPv4 address is unknown. Report no IPv6 address either, because an AAAA record alone would
+    // replace the A record that most clients need.
     let is_behind_nat = chosen.is_empty() && candidates.iter().any(|ip| ip.is_ipv4() && !ip.is_loopback());
     if listen.is_ipv6() && !is_behind_nat {
         chosen.extend(public().find(IpAddr::is_ipv6));

@@ -22,9 +22,9 @@ const TTL: u32 = 5;
 /// agreed on.
 pub const UDP_BYTES_MAX: u16 = 1_232;
 
-/// The SRV weights by which clients distribute their connections. A marked server gets a lower weight instead of a
-/// lower priority, which would give it no connections at all. A single prober can mark a server, and could then
-/// redirect all clients to another server.
+/// The SRV weights by which clients distribute their connections. A server that a prober has flagged with a warning (a
+/// *marked* server) gets a lower weight. A lower SRV priority would give it no connections at all, so a single prober
+/// could redirect all clients to another server.
 const PREFERRED: u16 = 10;
 const MARKED: u16 = 1;
 
@@ -48,7 +48,7 @@ pub struct Server {
     /// Its addresses. Empty until its name has been resolved.
     pub addresses: Vec<IpAddr>,
     pub port: u16,
-    /// Whether others are preferred to it.
+    /// Whether a prober has flagged the server with a warning. If so, other servers are preferred.
     pub marked: bool,
 }
 
@@ -64,7 +64,7 @@ pub struct Zone {
     pub routes: BTreeMap<Name, Vec<Name>>,
     /// All servers of these routes.
     pub servers: BTreeMap<Name, Server>,
-    /// The servers that no prober reaches.
+    /// The servers that are unreachable from every prober.
     pub unreached: BTreeSet<Name>,
     /// The addresses of the ingress host names.
     #[doc(hidden)]

@@ -1,5 +1,6 @@
-//! Checks whether a database server accepts sessions, without needing an account. The server does not count anything
-//! that is sent as a connection error of this host. [`Login`] says whether the server logged the attempt.
+//! Checks whether a database server accepts sessions, without needing an account. Servers block a host after too many
+//! connection errors, so the probes send nothing that counts as one. [`Login`] says whether the server logged the
+//! attempt.
 
 use std::io;
 
@@ -18,7 +19,7 @@ pub(super) enum Login {
 }
 
 /// PostgreSQL's 8-byte GSSAPI encryption request. The server replies with one byte, and logs nothing if the connection
-/// is then closed. After a TLS request, it would log a failed handshake.
+/// is then closed. A TLS request is not used, because the server would log a failed handshake.
 const GSS_REQUEST: [u8; 8] = [0, 0, 0, 8, 0x04, 0xd2, 0x16, 0x30];
 
 /// Why a server is not accepting sessions. A rejected account is not an error.
@@ -140,7 +141,8 @@ pub(super) async fn mysql(mut stream: TcpStream) -> Result<Login, LoginError> {
                 const QUIT: u8 = 1;
                 return send(&mut stream, 0, &[QUIT]).await.map(|()| Login::Unlogged);
             }
-            // A signature has a fixed length. All other methods accept an empty reply for an empty password.
+            // This method expects a signature of a fixed length. All other methods accept an empty reply for an empty
+            // password.
             _ if payload.starts_with(b"\xfeclient_ed25519") => response = vec![0; 64],
             _ => response = Vec::new(),
         }

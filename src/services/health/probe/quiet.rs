@@ -19,8 +19,8 @@ use tokio::net::{TcpSocket, TcpStream};
 /// minutes.
 const QUIET_PROBES: u32 = 9;
 
-/// How long the server process is certain not to see a half-open connection. This is half of the 200 ms for which Linux
-/// delays the final ACK of the handshake.
+/// How long a connection is certain to stay half-open, and therefore invisible to the server process. This is half of
+/// the 200 ms for which Linux delays the final ACK of the handshake.
 const HALF_OPEN_WINDOW: Duration = Duration::from_millis(100);
 
 /// The servers that rejected the last login, by address.
@@ -41,8 +41,8 @@ impl Pause {
 }
 
 impl Pauses {
-    /// Removes a server's pause for the duration of one probe. Only a success puts it back, so a failure is always
-    /// followed by a login.
+    /// Takes a server's login pause out of the map for the duration of one probe. Only a successful probe puts it back,
+    /// so the probe after a failure always attempts a login.
     pub(super) fn take(&self, address: &str) -> Option<Pause> {
         let pause = lock(&self.0).remove(address)?;
         Some(Pause { left: pause.left.checked_sub(1)?, ..pause })

@@ -111,7 +111,7 @@ impl SystemData {
     }
 
     /// Prepares restic for a call that locks the repository exclusively. If the call is cancelled, the workload's next
-    /// backup waits until its process has removed the lock.
+    /// backup waits until the cancelled restic process has removed that lock.
     async fn exclusive_restic(&self, repository: &Repository) -> Result<Restic, BackupError> {
         let restic = self.restic(repository, Purpose::Write).await?;
         let Some(workload) = &repository.workload else { return Ok(restic) };
@@ -139,7 +139,8 @@ impl SystemData {
         }
         let path = location::path(repository);
         let looked_at = path.clone();
-        // The operator may have created the directory, to mount something there or to set its owner.
+        // If the directory exists, create the repository in place instead of replacing the directory. The operator may
+        // have created it to mount something there or to set its owner.
         if on_share(move || Ok(Path::new(&looked_at).exists())).await? {
             return restic.init().await;
         }

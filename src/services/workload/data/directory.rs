@@ -63,7 +63,8 @@ fn empty_directories(top: &Path) -> io::Result<Option<Vec<PathBuf>>> {
 /// Creates the roots' parent directories, and ensures that the roots themselves do not exist. Returns `false` if `top`
 /// contains files.
 ///
-/// The directories from `top` down are private, because the files' modes may rely on restrictive parent directories.
+/// `top` and the directories below it get mode 0700. The restored files may have permissive modes, and may have relied
+/// on restrictive parent directories in their original location.
 fn prepare(top: &Path, roots: &[PathBuf]) -> io::Result<bool> {
     let make_private = |path: &Path| DirBuilder::new().recursive(true).mode(0o700).create(path);
     if let Some(parent) = top.parent() {

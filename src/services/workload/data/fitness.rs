@@ -10,15 +10,16 @@ use postroad_cluster::{id::Name, workload::container::mount::MountKind};
 
 use crate::workload::docker::mounts::{storage, unmounted};
 
-/// The supported file systems. On these, only the local kernel changes files, owners and stamps survive a reboot, and a
-/// store through `mmap` updates the stamp of a synced file.
+/// The supported file systems. The copier detects changes by a file's metadata (its *stamp*), which is reliable on
+/// these: only the local kernel changes files, owners and stamps survive a reboot, and a write through `mmap` updates
+/// the stamp of a synced file.
 ///
 /// ZFS is excluded because it has its own cache: its `syncfs` may skip mapped pages, and some versions report holes
 /// where there is data.
 const LOCAL: [&str; 5] = ["btrfs", "ext2", "ext3", "ext4", "xfs"];
 
-/// Paths that belong to the host's system, as does every directory above them. Those of `SYSTEM_TREES` also include
-/// everything below them.
+/// Paths that belong to the host's system and cannot be workload data. The same applies to every directory above them,
+/// and for `SYSTEM_TREES` also to everything below them.
 const SYSTEM: &str = "/etc/fstab /etc/group /etc/hostname /etc/hosts /etc/localtime /etc/machine-id /etc/passwd \
     /etc/resolv.conf /etc/shadow /etc/timezone /home /root /tmp /usr/local /usr/share /usr/src /var/cache /var/log \
     /var/lib/containers/storage/volumes /var/lib/docker/volumes /var/tmp";

@@ -12,8 +12,8 @@ use super::{LocatedRoot, MISSING_PLACEHOLDER, SystemData, on_disk, rights, with_
 use crate::workload::docker::mounts::users::Access;
 
 impl SystemData {
-    /// The users to measure as. A measurement does not specify a user, so it may read whatever any workload on this
-    /// host could read.
+    /// Returns the users as which to read the data. A measurement request does not name a user, so it may read whatever
+    /// any workload on this host could read.
     async fn users_for_measuring(&self) -> Result<Vec<Option<FileUser>>, Error> {
         match self.allowed_users.clone() {
             Some(allowed) if self.engine.is_none() => on_disk(move || Ok(rights::for_each_user(&allowed))).await,

@@ -1,7 +1,8 @@
-//! Allows the packs of the copier's vault to be stored on a different disk from the rest of its directory.
+//! Allows the copier's pack files to be stored on a different disk from the rest of its directory. The packs contain
+//! the blocks of earlier copies (the vault).
 //!
-//! A restore saves the files that it replaces in such packs. If that disk is missing or broken, its packs are treated
-//! as missing, so that the copier's other files remain usable.
+//! A restore saves the files that it replaces in such packs. If the other disk is missing or broken, its packs are
+//! treated as missing, so that the copier's other files remain usable.
 
 use std::{
     fs, io,

@@ -45,7 +45,8 @@ impl Scratches {
         Scratch { path: self.directory.join(workload.as_str()), scratch_lock: Arc::new(mutex.lock_owned().await) }
     }
 
-    /// Locks and returns the directories that an earlier process left behind and that this process has not used.
+    /// Locks and returns the scratch directories that an earlier node process left behind, except those that this
+    /// process has already used.
     pub(super) fn take_abandoned(&self) -> Vec<Scratch> {
         let mut abandoned = Vec::new();
         for entry in fs::read_dir(&self.directory).into_iter().flatten().flatten() {
@@ -151,7 +152,7 @@ mod tests {
         let closed = scratch.files().join("closed");
         fs::create_dir_all(closed.join("inner")).unwrap();
         symlink(&outside, closed.join("link")).unwrap();
-        // Root can delete without permissions, so also test the step that grants them separately.
+        // Test `make_writable` separately, because root could delete the directory even if that step did nothing.
         fs::set_permissions(&closed, Permissions::from_mode(0o000)).unwrap();
         make_writable(&scratch.path).unwrap();
         assert_eq!([mode(&closed), mode(&outside)], [0o700, 0o755]);

@@ -53,7 +53,8 @@ pub(super) fn free_bytes(path: &Path) -> io::Result<u64> {
     Ok(disk.f_bavail.saturating_mul(disk.f_frsize).saturating_sub(reserve))
 }
 
-/// Whether `bytes` fit twice. A restore needs that much, for the download and for the files that it replaces.
+/// Whether there is space for twice `bytes`. A restore needs that much, because it keeps both the download and the
+/// files that it replaces.
 pub(super) const fn is_ample(free: u64, bytes: u64) -> bool {
     bytes <= free / 2
 }
@@ -201,7 +202,8 @@ impl SystemData {
             return None;
         }
         let scratch = self.node.join(scratch::DIRECTORY).join(request.workload.as_str());
-        // Do not measure while a scratch directory exists, because its space is about to be freed.
+        // Do not measure while a scratch directory exists. Its space is about to be freed, so the result would be too
+        // low.
         let measuring = on_disk(move || if scratch.exists() { Ok(None) } else { disks.space().map(Some) });
         with_timeout(measuring).await.ok()?
     }

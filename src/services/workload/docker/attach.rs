@@ -38,12 +38,14 @@ pub(super) async fn attach(
     let (reader, writer) = split(TokioIo::new(client.upgrade(request).await?));
     let (sender, output) = mpsc::channel(1);
     tokio::spawn(forward_output(reader, requested.terminal.is_some(), exited, sender));
-    // If the command has no input, the engine would treat a shutdown as a client disconnect.
+    // Shut down the write half only for a command that has input. For any other command, the engine would treat the
+    // shutdown as a client disconnect.
     let input: CommandInput = if requested.has_input { Box::pin(writer) } else { Box::pin(sink()) };
     Ok((input, output))
 }
 
-/// Completes when a container's process exits. The engine reports the exit only after it has dropped unread output.
+/// Completes when a container's process exits. It watches the process directly, because the engine reports the exit
+/// only after it has dropped the unread output.
 pub(super) async fn wait_for_process_exit(pid: Pid, container: &str) {
     let Ok(process) = pidfd_open(pid, PidfdFlags::empty()) else { return };
     #[allow(deprecated, reason = "safe for an OwnedFd, while the replacement needs an unsafe block")]
@@ -86,7 +88,8 @@ async fn forward_output(
                 }
             }
             read = reader.read_buf(&mut received), if has_room && end.is_none() => {
-                // If the engine closes with unread input, the kernel reports a reset after all the output.
+                // If the engine closes the socket with input still unread, the kernel delivers all the output and then
+                // reports a reset. That reset is therefore a normal end of the stream.
                 let has_ended = match read {
                     Ok(count) => count == 0,
                     Err(error) if error.kind() == std::io::ErrorKind::ConnectionReset => true,

@@ -1,7 +1,7 @@
 //! Runs interactive commands in a running container. They can have input or a terminal, and have no timeout.
 //!
-//! The engine keeps such a command running after its client disconnects. Each running command is therefore recorded in
-//! a file, and the node's next worker terminates any commands that it finds.
+//! The engine keeps such a command running after its client disconnects, for example because the node's worker process
+//! exited. Each running command is therefore recorded in a file, so that the next worker can find and terminate it.
 
 use std::{
     fs,
@@ -67,7 +67,7 @@ impl Commands {
         });
         let exec = Exec::create(&self.client, container, &body).await?;
         let command = Command { file: self.directory.join(&exec.id), exec: exec.clone() };
-        // Ignore errors, because a full disk must not block the command that is meant to free up space.
+        // Ignore a failure to record the command. The operator may be running it to free up space on a full disk.
         let _ = fs::create_dir_all(&self.directory).and_then(|()| fs::write(&command.file, &exec.container));
         let start = Request::post(format!("/exec/{}/start", exec.id));
         let start = start.json(&json!({ "Detach": false, "Tty": has_terminal, "ConsoleSize": size }));

@@ -1,5 +1,6 @@
-//! Support for Compose projects. Only the Compose tool parses a project's files, and it also creates a replica's
-//! containers from the resulting model.
+//! Support for Compose projects. Postroad never parses a project's files itself. The Compose tool converts them into a
+//! *model*, which is the canonical JSON form that `docker compose config` prints. The tool also creates a replica's
+//! containers from such a model.
 //!
 //! - `tool`: finds and runs the Compose tool
 //! - `messages`: redacts the tool's errors and warnings

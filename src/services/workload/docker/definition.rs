@@ -47,7 +47,7 @@ pub fn privileges(definition: &Definition) -> Result<Vec<String>, String> {
     stored::validate(&Contents::decode(definition)?)
 }
 
-/// Like [`privileges`], but omits the settings that do not give a container's program access to the host.
+/// Like [`privileges`], but lists only the settings through which a container's program can access the host.
 #[doc(hidden)]
 pub fn host_access(definition: &Definition) -> Result<Vec<String>, String> {
     let mut contents = Contents::decode(definition)?;
@@ -55,7 +55,8 @@ pub fn host_access(definition: &Definition) -> Result<Vec<String>, String> {
         Contents::Container(cloned) => (vec![&mut cloned.host], ["LogConfig", "Sysctls", "SecurityOpt"]),
         Contents::Project(project) => (project.services.values_mut().collect(), ["logging", "sysctls", "security_opt"]),
     };
-    // An engine only sets sysctls that belong to the container's own namespaces.
+    // Sysctls give no access to the host, because an engine only sets those that belong to the container's own
+    // namespaces.
     let [log, parameters, options] = keys;
     for settings in all {
         let only_restricts =
@@ -157,8 +158,8 @@ pub(super) fn fingerprints(definition: &Definition) -> Fingerprints {
     all
 }
 
-/// Labels each of these services with the fingerprints of its deployed files. Changing a file changes the label, so the
-/// service is replaced and picks up the new files.
+/// Labels each of these services with the fingerprints of its deployed files. A changed file then changes the service's
+/// settings, so its container is recreated and picks up the new file.
 #[doc(hidden)]
 pub fn with_fingerprints(definition: &Definition, fingerprints: &BTreeMap<String, Fingerprints>) -> Option<Definition> {
     let Ok(Contents::Project(mut project)) = Contents::decode(definition) else { return None };

@@ -30,12 +30,16 @@ const PAUSE_MIN: Duration = Duration::from_millis(250);
 const PAUSE_MAX: Duration = Duration::from_secs(2);
 
 /// How long to postpone checks for a container that exposes a port but is not listening yet. This matches the engine's
-/// default interval. Common database images initialize a new volume with a temporary server that has only a local
-/// socket but passes their usual checks. A broker's check may also create files that its server then cannot read.
+/// default interval.
+///
+/// Checking sooner is unsafe for two reasons. Common database images initialize a new volume with a temporary server,
+/// which listens only on a local socket but would pass their usual checks. A message broker's check may also create
+/// files that its server then cannot read.
 const LISTEN_WAIT: Duration = HEALTH_DEFAULT;
 
-/// How long to postpone checks for a container that is waiting for its pins. Without them, a check that calls the
-/// service by name may reach the old container. Pins normally arrive within milliseconds.
+/// How long to postpone checks until the node has pinned the service's names in the container's `/etc/hosts`. Before
+/// that, a check that calls the service by name may reach the old container that this one replaces. The names are
+/// normally pinned within milliseconds.
 const PIN_WAIT: Duration = Duration::from_secs(5);
 
 /// How often a container that has passed is polled to see whether the engine has its own result.
@@ -132,7 +136,8 @@ pub(super) async fn run_check(client: &Client, container: &str, config: &Value) 
     Ok(Some(exec::run(client, container, command, limit).await?.exit_code == Some(0)))
 }
 
-/// Returns the hosts file of a container that probably overlaps with its predecessor, which still has its name.
+/// Returns the hosts file of a container that is probably running alongside the container that it replaces. The sign of
+/// that is that it does not have its final name yet, because the old container still uses the name.
 fn hosts_to_be_pinned(container: &Container) -> Option<PathBuf> {
     let is_name_missing = !container.wanted_name.is_empty() && container.name != container.wanted_name;
     (is_name_missing && !container.endpoints.is_empty()).then(|| PathBuf::from(&container.hosts_path))

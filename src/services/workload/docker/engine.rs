@@ -70,10 +70,10 @@ mod volumes;
 /// The subdirectory of the data directory that holds the node's engine state.
 const DIRECTORY: &str = "engine";
 
-/// The file in that directory that holds the node's mark.
+/// The file in that directory that stores the node's owner ID.
 const OWNER_FILE: &str = "owner";
 
-/// The stop timeout for a container that must not be running on this host.
+/// The stop timeout for stray containers, which must not run on this host.
 const STOP_SECONDS: u32 = 2;
 
 /// The maximum number of cached dry runs. A host prepares two or three revisions of each of its workloads.
@@ -97,12 +97,14 @@ struct Shared {
     info: Mutex<Option<EngineInfo>>,
     /// The digests of the plans whose dry run (trial) passed.
     passed: Mutex<BTreeSet<[u8; 32]>>,
-    /// Held while dry-run containers exist, because all dry runs of a workload use the same name.
+    /// Locked while dry-run containers exist, because all dry runs of a workload use the same container name.
     trial: tokio::sync::Mutex<()>,
     claims: StoredClaims,
-    /// Whether the claims came from a snapshot since the node started. Held while holder containers are changed.
+    /// Whether the volume claims have been updated from a cluster snapshot since the node started. The lock also
+    /// serializes changes to the holder containers, which protect the claimed volumes from pruning.
     has_claims: tokio::sync::Mutex<bool>,
-    /// The gate directory for dry runs, which show long before a failover whether the containers can be fenced.
+    /// The gate directory that dry-run containers mount. With it, a dry run verifies long before a failover that the
+    /// containers can be fenced.
     trial_gate: String,
     /// The directory for the relative bind mounts of projects.
     mounts: PathBuf,
@@ -116,8 +118,8 @@ impl fmt::Debug for SystemEngine {
     }
 }
 
-/// Reads or creates the node's mark, which labels everything that it creates. The mark is random, so that a node that
-/// rejoins does not claim containers from its previous membership.
+/// Loads or generates the owner ID, which the node sets as a label on every engine object that it creates. The ID is
+/// random, so that a node that rejoins does not mistake containers from its previous membership for its own.
 fn owner(directory: &Path) -> io::Result<String> {
     let path = directory.join(OWNER_FILE);
     match fs::read_to_string(&path) {
@@ -239,7 +241,7 @@ impl Shared {
         let has_ports = ports::check(plan).await;
         let ensure_images = self.ensure_images(plan, peers).await?;
         has_ports?;
-        // A dry run that passed is no longer valid if the host has since lost a mount or a network.
+        // Include the missing mounts and networks in the cache key, so that losing one triggers a new dry run.
         let missing = provided::find_missing(&self.client, plan).await?;
         let described = json!([plan.workload, plan.program, ensure_images.1.version, missing]).to_string();
         let definition = plan.definition.as_ref().map_or(&[][..], |definition| &definition.0);
@@ -250,7 +252,8 @@ impl Shared {
         let _alone = self.trial.lock().await;
         let trial = ReplicaId { workload: plan.workload.clone(), epoch: TRIAL };
         self.remove(&trial).await?;
-        // A container that never starts creates no cgroup, but the engine still validates the parent's format.
+        // The dry run never starts a container, so no cgroup is created. The engine still validates the format of the
+        // cgroup parent.
         let cgroup_parent = match ensure_images.1.cgroup_driver {
             CgroupDriver::Cgroupfs => "/postroad/trial".to_owned(),
             CgroupDriver::Systemd => "postroad-trial.slice".to_owned(),

@@ -1,13 +1,14 @@
-//! Implements the fence port, through which the node talks to container keepers. A keeper relies only on the kernel, so
-//! it can stop a replica and prove that it is gone without the engine.
+//! Implements the fence port, through which the node talks to the keepers (watchdog processes) of container replicas. A
+//! keeper relies only on the kernel, so it can stop a replica and prove that it has stopped even if the engine is down.
 //!
 //! - `keeper`: the keeper process, and the messages that the node sends it
-//! - `held`: the containers' first processes, which the keeper watches and signals
+//! - `held`: tracks the first process (PID 1) of each container, which the keeper watches and signals
 //! - `tie`: makes the kernel kill a container if its keeper dies
-//! - `seal`: prevents a stopped original from starting again
+//! - `seal`: prevents an adopted container from starting again after it has stopped
 //! - `housekeeping`: sets limits on the replicas' cgroups, and removes unused cgroups
 //!
-//! Gates and cgroups are in `workload::enclosure`, because the node also needs them for a replica whose keeper died.
+//! The code for gate directories and cgroups is in `workload::enclosure`, because the node also uses it to stop a
+//! replica whose keeper died.
 
 mod held;
 mod housekeeping;
@@ -82,7 +83,7 @@ impl SystemFence {
     }
 }
 
-/// Returns the recorded cgroups of a workload's original. Each cgroup's name contains its container's ID.
+/// Returns the recorded cgroups of a workload's adopted containers. Each cgroup's name contains its container's ID.
 pub(crate) fn original_groups(data: &Path, workload: &Name) -> Result<Vec<PathBuf>, String> {
     Originals::in_directory(&data.join(DIRECTORY)).groups(workload).map_err(|error| error.to_string())
 }
@@ -218,7 +219,7 @@ impl FenceHandle for Handle {
     }
 
     fn order(&self, order: Order) {
-        // Ignore errors, because the replica is stopped even if its keeper is dead or hung.
+        // Ignore errors. Even if the keeper is dead or hung, the replica is stopped by its deadline.
         let _ = self.0.order(order);
     }
 

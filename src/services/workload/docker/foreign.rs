@@ -1,4 +1,4 @@
-//! Lists the running containers that no node created, as candidates for adoption.
+//! Lists the candidates for adoption: the running containers that were not created by a Postroad node.
 
 use postroad_actors::ports::engine::EngineError;
 use postroad_api::types::adoptable::RunningContainer;

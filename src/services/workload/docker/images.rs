@@ -1,5 +1,5 @@
-//! Manages workload images on this host: pins them, fetches them from a registry or another host, serves them to other
-//! hosts, and removes them.
+//! Manages workload images on this host: pins them (resolves a name to a fixed digest), fetches them from a registry or
+//! another host, serves them to other hosts, and removes them.
 //!
 //! - `pin`: resolves a name to the digest of a generated `manifest`
 //! - `receive`: fetches an image from another host using the `transfer` protocol
@@ -67,8 +67,8 @@ use self::{
 pub(super) use self::{described::inspect_image, destination::storage_directories};
 use super::client::Client;
 
-/// The reply when a host knows that an image belongs to the workload but does not have it. The transfer protocol has no
-/// error codes, so other hosts, including those on old releases, match this exact text.
+/// The reply from a host whose engine does not have an image that it knows to be part of the workload. The transfer
+/// protocol has no error codes, so other hosts, including those on old releases, match this exact text.
 const IMAGE_MISSING: &str = "its engine does not have the image";
 
 /// Limits on the length and the number of per-source reasons in an error message.
@@ -86,7 +86,8 @@ struct Shared {
     tags: Tags,
     /// One lock for each name that is being pulled or prepared.
     name_locks: Mutex<BTreeMap<String, Weak<AsyncMutex<()>>>>,
-    /// The tags whose upstream image turned out to be for another platform. Rediscovering this would cost a pull.
+    /// The local tags whose registry image turned out to be for another platform. They are remembered because finding
+    /// that out again would take another pull.
     wrong_platform: Mutex<BTreeSet<String>>,
 }
 
@@ -127,8 +128,8 @@ impl Images {
         peers: Option<&dyn ImagePeers>,
     ) -> Result<BTreeMap<String, String>, EngineError> {
         let mut names = BTreeMap::new();
-        // Pull first, because the containerd store leaves a pulled image incomplete if another host already sent one of
-        // its layers.
+        // Handle the images that can be pulled first. The containerd store leaves a pulled image incomplete if it has
+        // already received one of its layers from another host.
         let mut pulled_first: Vec<(&String, &PinnedImage)> = images.iter().collect();
         pulled_first.stable_sort_by_key(|(_, image)| image.upstream.is_none());
         for (service, image) in pulled_first {
@@ -185,8 +186,9 @@ impl Images {
         let is_wanted = |pinned: &&PinnedImage| Digest::parse(&pinned.digest) == Some(digest);
         let tags: BTreeSet<String> = allowed.iter().filter(is_wanted).map(local_name).collect_set();
         if tags.is_empty() {
-            // Reply without consulting the engine, so that a host learns nothing about other workloads. It is also
-            // possible that this host does not know about the image's revision yet.
+            // The image is not allowed. Do not consult the engine, so that the requester learns nothing about the
+            // images of other workloads. The request may also be legitimate, if this host does not know about the
+            // image's revision yet.
             return Err(EngineError::refused("it does not have the image"));
         }
         for tag in tags {
@@ -237,11 +239,12 @@ impl Images {
         }
         let digest =
             Digest::parse(&image.digest).ok_or_else(|| EngineError::refused("the image has no valid digest"))?;
-        // Other hosts can only provide the platform that was pinned.
+        // Other hosts only have the image for the platform that was pinned, so ask them only if this host has that
+        // platform.
         let sources = if is_native { peers.sources() } else { Vec::new() };
         for (node, name) in sources {
-            // Fail early if the engine has stopped responding, so that one host after another does not spool the image
-            // for nothing.
+            // Check that the engine still responds. Otherwise one host after another would export the image, only for
+            // the load to fail here.
             self.0.store.find(tag).await?;
             let stream = match peers.open(node).await {
                 Ok(stream) => stream,
@@ -270,7 +273,8 @@ impl Images {
         if may_exist {
             return Err(unavailable(image, &reasons));
         }
-        // The leader decides whether a rollout waits for these errors, because only it knows the state of other hosts.
+        // The leader decides whether a rollout keeps waiting after one of the following errors, because only the leader
+        // knows the state of the other hosts.
         let reference = &image.reference;
         if !unreachable.is_empty() {
             return Err(EngineError::unavailable(format!(
@@ -279,7 +283,8 @@ impl Images {
             )));
         }
         let message = format!("{IMAGE_GONE} {reference}. Deploy it again with --build or --push");
-        // A host that never had the image may be about to restore it from a backup.
+        // The error is permanent only if this host once had the image. A host that never had it may be about to restore
+        // it from a backup.
         let was_removed = self.0.tags.was_set(tag).await;
         Err(if was_removed { EngineError::refused(message) } else { EngineError::unavailable(message) })
     }
@@ -348,8 +353,8 @@ impl Images {
         })
     }
 
-    /// Takes the lock for an image name. A pulled name is removed afterwards, so concurrent pulls would interfere with
-    /// each other.
+    /// Takes the lock for an image name. After a pull, the node removes the name that it pulled, which would break a
+    /// concurrent pull of the same name.
     async fn lock_name(&self, name: &str) -> OwnedMutexGuard<()> {
         let turn = {
             let mut name_locks = lock(&self.0.name_locks);
@@ -362,8 +367,9 @@ impl Images {
     }
 }
 
-/// Returns an image's upstream reference if it can be trusted. The host that pinned the image may have lied, so the
-/// upstream must match the repository that the operator named, and the digest if the operator gave one.
+/// Returns the registry reference from which to pull an image, if that reference can be trusted. It was reported by the
+/// host that pinned the image, which may be compromised. It must therefore match the repository that the operator
+/// named, and the digest if the operator gave one.
 fn upstream_of(image: &PinnedImage) -> Option<Reference> {
     let upstream = Reference::parse(image.upstream.as_ref()?)?;
     let named = Reference::parse(&image.reference)?;

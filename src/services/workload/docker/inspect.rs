@@ -24,7 +24,7 @@ pub(super) const HEALTH_DEFAULT: Duration = Duration::from_secs(30);
 /// The length of the short ID that the engine uses as a container's hostname and network alias.
 pub(super) const SHORT_ID: usize = 12;
 
-/// How late a health check may be on a busy host, in addition to one entirely missed check.
+/// How late a health check may be on a busy host. This is allowed in addition to one check that is missed entirely.
 const HEALTH_LATE_MAX: Duration = Duration::from_secs(10);
 
 pub(super) async fn containers(
@@ -84,7 +84,7 @@ pub(super) async fn list_for_replica(
     Ok(all.into_iter().filter(|(of, _)| of == replica).map(|(_, id)| id).collect())
 }
 
-/// Lists the IDs of the matching running containers that no node created.
+/// Lists the IDs of the matching running containers, excluding those that a Postroad node created.
 async fn running(client: &Client, is_wanted: impl Fn(&Value) -> bool) -> Result<Vec<String>, EngineError> {
     let listed = client.get("/containers/json").await?;
     let foreign = items(&listed).iter().filter(|item| item["Labels"][OWNER].is_null() && is_wanted(item));

@@ -1,5 +1,6 @@
-//! Volumes and bind mounts. Their sources are listed in the workload's record, never in the definition. Sources are
-//! created before the record is, so starting a replica never creates one. Only scratch volumes are ever removed.
+//! Volumes and bind mounts. Their sources are listed in the workload's record in the cluster state, never in the
+//! definition. The sources are created before they are recorded, so starting a replica never creates one. Only scratch
+//! volumes are ever removed.
 //!
 //! - `described`: reads the mounts of a Compose service or a running container
 //! - `request`: builds the mounts of a replica's containers, and creates its scratch volumes

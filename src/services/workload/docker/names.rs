@@ -8,12 +8,14 @@ use postroad_cluster::{id::Name, workload::lease::Epoch};
 use postroad_core::collect::Collect;
 use serde_json::Value;
 
-/// Distinguishes this node's containers and networks from those of another node on the same engine.
+/// The label with the node's owner ID. It distinguishes this node's containers and networks from those of another node
+/// on the same engine.
 pub const OWNER: &str = "postroad.owner";
 pub const WORKLOAD: &str = "postroad.workload";
 pub const EPOCH: &str = "postroad.epoch";
 
-/// Set to `true` on the container that protects this host's volumes from pruning. That container belongs to no replica.
+/// Set to `true` on the container that protects this host's volumes from pruning. That container is not part of a
+/// replica.
 pub(super) const HOLDER: &str = "postroad.holder";
 
 /// Set to `true` on a container that is expected to exit while the rest of its project keeps running.
@@ -31,15 +33,18 @@ pub(super) const FILES: &str = "postroad.files";
 /// The name that Compose would give a container.
 pub(super) const NAME: &str = "postroad.name";
 
-/// Marks a persistent object, which outlives its replica. The value is the epoch, a space, and the gate's cgroup
-/// parent. An image that is committed from such a container inherits the label, so it is valid only if the epoch label
-/// matches.
+/// The label of a persistent container or network, which outlives its replica. The value is the epoch, a space, and the
+/// cgroup parent.
+///
+/// An image that is committed from such a container inherits the label and passes it on to other containers. The label
+/// therefore counts only if its epoch matches the object's epoch label.
 pub(super) const PERSISTENT: &str = "postroad.lasting";
 
 /// The suffix after the replica's name in the names of containers that are still being set up.
 pub(super) const DRAFT: &str = "_draft";
 
-/// The prefix of the nonexistent network that keeps a foreign container from starting. Users see it in the error.
+/// The prefix of the nonexistent network that the node attaches to a container of someone else's to keep it from
+/// starting. Users see this name in the engine's error.
 pub(super) const BLOCK: &str = "blocked-by-postroad-workload.";
 
 pub const COMPOSE_PROJECT: &str = "com.docker.compose.project";
@@ -56,14 +61,14 @@ pub(super) const COMPOSE_NETWORK: &str = "com.docker.compose.network";
 /// Set to `True` on a `docker compose run` container, which is not part of its project.
 pub const COMPOSE_RUN: &str = "com.docker.compose.oneoff";
 
-/// The path at which containers mount their replica's gate.
+/// The path at which containers mount their replica's gate directory.
 pub const GATE_MOUNT: &str = "/run/postroad";
 
 /// The epoch of dry-run containers, which are created only to check that the engine accepts them. No replica has this
 /// epoch.
 pub const TRIAL: Epoch = Epoch(0);
 
-/// How many characters of the owner mark are included in a name.
+/// How many characters of the owner ID are included in a name.
 const OWNER_CHARS: usize = 6;
 
 #[derive(Clone, Debug)]
@@ -81,8 +86,8 @@ impl Names {
         &self.owner
     }
 
-    /// Returns the name of a replica's container or Compose project. It includes the owner mark, so that it cannot
-    /// collide with a name that a user chose or that an earlier cluster left behind.
+    /// Returns the name of a replica's container or Compose project. It includes part of the owner ID, so that it
+    /// cannot collide with a name that a user chose or that an earlier cluster left behind.
     pub fn replica(&self, replica: &ReplicaId) -> String {
         format!("{}-{}-{}", replica.workload, replica.epoch.0, self.short_owner())
     }
@@ -91,12 +96,13 @@ impl Names {
         self.owner.chars().take(OWNER_CHARS).collect()
     }
 
-    /// Returns the name of the network with which this node blocks a workload's foreign containers.
+    /// Returns the name of the nonexistent network with which this node keeps other people's containers for a
+    /// workload's services from starting.
     pub(super) fn block(&self, workload: &Name) -> String {
         format!("{BLOCK}{workload}.{}", self.short_owner())
     }
 
-    /// Returns the workload for which this node blocks containers with this network.
+    /// The inverse of [`Self::block`]. Returns `None` unless this node generated the network name.
     pub(super) fn blocked_for(&self, network: &str) -> Option<Name> {
         let (workload, owner) = network.strip_prefix(BLOCK)?.rsplit_once('.')?;
         if owner == self.short_owner() { workload.parse().ok() } else { None }
@@ -125,14 +131,15 @@ impl Names {
         (labels[OWNER] == self.owner.as_str()).then_some(ReplicaId { workload, epoch })
     }
 
-    /// Returns whether one of this node's containers is a template, or a copy that may still be missing some networks.
+    /// Returns whether one of this node's containers is a draft: either a template, or a copy of a template that may
+    /// not be connected to all of its networks yet.
     pub(super) fn is_draft(&self, name: &str, labels: &Value) -> bool {
         let Some(creator) = self.creator(labels) else { return false };
         name.trim_start_matches('/').starts_with(&format!("{}{DRAFT}", self.replica(&creator)))
     }
 }
 
-/// Returns whether a listed or inspected container is blocked for any workload.
+/// Returns whether a listed or inspected container has been blocked from starting, on behalf of any workload.
 pub(super) fn is_blocked(container: &Value) -> bool {
     let networks = container["NetworkSettings"]["Networks"].as_object();
     networks.is_some_and(|networks| networks.keys().any(|name| name.starts_with(BLOCK)))

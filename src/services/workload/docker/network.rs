@@ -40,8 +40,9 @@ use tokio::task::spawn_blocking;
 
 use self::listeners::Listeners;
 
-/// The interval for polling a starting replica for new namespaces. A runtime starts the program a few tens of
-/// milliseconds after it creates the namespace, and the kernel sends no notification for either.
+/// The interval for polling a starting replica for new network namespaces. It is short because a runtime starts the
+/// program only a few tens of milliseconds after it creates the namespace. The kernel sends no notification for either
+/// event.
 const WATCH_INTERVAL: Duration = Duration::from_millis(2);
 
 /// How long to keep polling. A project's services may wait for each other to become healthy. Containers that start
@@ -56,7 +57,8 @@ pub struct ContainerNetwork(Arc<Shared>);
 struct Shared {
     workload: Name,
     desired: Mutex<DesiredState>,
-    /// Held while files are written, so connections must never wait for it. Lock it before `desired`.
+    /// This lock is held while files are written, so the code that makes connections must never wait for it. Lock it
+    /// before `desired`.
     listeners: Mutex<Listeners>,
     /// Whether a call to [`Shared::apply`] is already queued.
     is_queued: AtomicBool,
@@ -236,7 +238,8 @@ impl Running {
 }
 
 impl Shared {
-    /// Pins the names, and then reloads the proxies. A failure in one container does not skip the others.
+    /// Pins the service names in each container's `/etc/hosts`, and then reloads the containers' proxies. If one
+    /// container fails, the others are still updated.
     fn announce(&self, announcement: &Announcement) -> Result<BTreeSet<String>, String> {
         let Announcement { content, running, reloaded } = announcement;
         let mut outcome = Ok(());
@@ -276,8 +279,8 @@ impl Shared {
     }
 }
 
-/// Opens listeners in each namespace that appears under a cgroup, so that a program's first connection to a link
-/// succeeds.
+/// Polls a cgroup for new network namespaces and opens the link listeners in each, so that they exist before a starting
+/// program first connects to a link.
 fn watch(shared: &Weak<Shared>, number: u64, cgroup: &Path) {
     let started = Instant::now();
     let mut entered = BTreeSet::new();

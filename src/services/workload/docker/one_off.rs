@@ -1,8 +1,9 @@
 //! Runs a single command in a new container with a service's settings, like `docker compose run --rm --no-deps`.
 //!
-//! A *template* is created in the same way as a replica's container, but is never started. The one-off is a copy of the
-//! template without the parts that only a server needs: ports, network names and the health check. The Compose tool
-//! cannot create that copy, because it always adds a network alias and never closes the container's input.
+//! First, a *template* container is created in the same way as a replica's container, but is never started. The
+//! command's container (the *one-off*) is a copy of the template without the parts that only a server needs: ports,
+//! network names and the health check. The node makes that copy through the API, because the Compose tool always adds a
+//! network alias and never closes the container's input.
 
 use std::{sync::Arc, time::Duration};
 
@@ -140,9 +141,9 @@ fn isolate(project: &mut Project, name: &str, neighbors: &[Container]) -> Result
     Ok(references)
 }
 
-/// Resolves a project's network keys to engine names. The running containers may be originals or clones, so they are
-/// checked for the networks that they actually use. A network that a new revision adds has no peers yet, and is
-/// omitted.
+/// Resolves a project's network keys to engine names. The names differ between adopted containers and those that
+/// Postroad created, so this looks at the networks that the running containers actually use. A network that only a new
+/// revision has is omitted, because there is nothing to reach on it yet.
 async fn running_networks(
     client: &Client,
     project: &Project,
@@ -179,7 +180,7 @@ fn extra_networks(template: &Value) -> Vec<String> {
 fn request(template: &Value, references: &ServiceReferences, network: Option<&str>, spec: &OneOffContainer) -> Value {
     let (mut config, mut host) = template::settings(template);
     let CommandRequest { words, has_input, terminal, .. } = &spec.request;
-    // Remove the hostname too, because the engine's DNS would resolve it.
+    // Remove the hostname too, because the engine's DNS would resolve that name to this container.
     for key in ["ExposedPorts", "Hostname", "MacAddress"] {
         config.remove(key);
     }
@@ -197,7 +198,8 @@ fn request(template: &Value, references: &ServiceReferences, network: Option<&st
     for key in ["PortBindings", "PublishAllPorts"] {
         host.remove(key);
     }
-    // `Z` would relabel the files for this container only, and the replica could no longer open them.
+    // Replace `Z` with `z`. `Z` would relabel the files for this container only, and the replica could no longer open
+    // them.
     for bind in host.get_mut("Binds").and_then(Value::as_array_mut).into_iter().flatten() {
         if let Some((paths, options)) = text(bind).rsplit_once(':') {
             *bind = json!(format!("{paths}:{}", options.replace('Z', "z")));

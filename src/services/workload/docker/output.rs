@@ -25,8 +25,8 @@ use crate::workload::{
     replicas::output_file,
 };
 
-/// The limit on backlog lines that were written while the node was not following the log. An original may have
-/// millions.
+/// The maximum number of lines that are copied from the time before the node started following a log. An adopted
+/// container may have millions.
 const BACKLOG_LINES_MAX: &str = "10000";
 
 /// The delay before the stream is reopened while the container may still be running.

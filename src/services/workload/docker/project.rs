@@ -3,7 +3,7 @@
 //! - `creation`: creates the containers with Compose's labels
 //! - `naming`: chooses the names of the project and its containers
 //! - `networks`: manages the project's own networks
-//! - `foreign`: finds and blocks the containers that someone else created
+//! - `foreign`: finds the containers that someone else created for the project, and blocks them from starting
 //! - `exits`: determines why a container exited
 //! - `notes`: stores project state on the host and with the project's data
 //! - `export`: writes a Compose file that runs the project without Postroad

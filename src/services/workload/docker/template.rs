@@ -1,6 +1,6 @@
-//! Copies a *template*, which is a container that is never started. The Compose tool is the authority on how a service
-//! becomes a container, but it chooses the name and some labels and aliases itself. Copying through the API lets the
-//! node set those.
+//! Creates containers by copying a *template*, which is a container that is never started. Only the Compose tool knows
+//! exactly how to turn a service into a container, but it chooses the name and some labels and aliases itself. The tool
+//! therefore creates the template, and the node sets those values when it copies the template through the API.
 
 use postroad_actors::ports::engine::EngineError;
 use serde_json::{Value, json};

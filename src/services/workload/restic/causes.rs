@@ -215,7 +215,7 @@ pub(super) fn is_about_opening(line: &str) -> bool {
     line.contains("<config/") || line.contains("unable to open config file")
 }
 
-/// Whether a line reports a retry that is certain to fail again.
+/// Whether a line reports a retry of a request that is certain to fail again.
 pub(super) fn is_futile_retry(line: &str) -> bool {
     // Before 0.17, restic spends most of a minute retrying each missing pack file.
     is_retry(line)

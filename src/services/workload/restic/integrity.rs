@@ -53,8 +53,8 @@ fn final_errors(ended: &RunResult) -> Vec<String> {
     lines.map(|line| causes::extract_message(line)).filter(|line| !line.is_empty()).collect()
 }
 
-/// Whether a run failed because of the repository's content. restic also reports "repository contains errors" when the
-/// storage goes down during a check.
+/// Whether a run failed because the repository's content is damaged. Runs with access errors are excluded, because
+/// restic also reports "repository contains errors" when the storage goes down during a check.
 fn shows_damage(ended: &RunResult) -> bool {
     let lines = final_errors(ended);
     matches!(ended.outcome, Outcome::Exited(_) | Outcome::Aborted)
@@ -73,7 +73,7 @@ fn found_damage(ended: &RunResult, secrets: Vec<String>) -> Option<Damage> {
         let mut words = line.split(|letter: char| !letter.is_ascii_alphanumeric());
         corrupt_packs.extend(words.find(|word| is_snapshot_id(word)).map(str::to_owned));
     }
-    // A corrupt index is simply rebuilt.
+    // Ignore errors about the index, because a repair simply rebuilds it.
     let has_corrupt_data = lines.iter().any(|line| has_any(line, CORRUPT_DATA) && !line.contains("<index/"));
     // A line that ends with a colon only introduces the next.
     let first = lines.iter().find(|line| !line.ends_with(':'))?;
@@ -87,7 +87,8 @@ fn found_damage(ended: &RunResult, secrets: Vec<String>) -> Option<Damage> {
 
 /// Whether a snapshot could not be read because the repository has lost or corrupted some of its data.
 fn shows_damaged_snapshot(ended: &RunResult) -> bool {
-    // Once the index is rebuilt, restic no longer looks for the pack file.
+    // A lost pack file causes one of two messages. Once the index has been rebuilt, restic no longer looks for the
+    // file, and reports an unknown blob instead.
     let is_loss = |line: &String| causes::is_pack_missing(line) || line.contains("Unknown blob ");
     shows_damage(ended) || ended.errors.iter().any(is_loss)
 }
@@ -128,7 +129,7 @@ impl Restic {
     /// Salvages the intact blobs of these pack files, and deletes the files. restic leaves a copy of each in its working
     /// directory.
     pub(in crate::workload) async fn repair_packs(&self, packs: &[String]) -> Result<(), BackupError> {
-        // Old versions print only the first eight digits of an id.
+        // Look up the full ids of the pack files, because old versions print only the first eight digits.
         let mut existing = Vec::new();
         let keep_listed = |line: &[u8]| {
             let id = String::from_utf8_lossy(line.trim_ascii()).into_owned();

@@ -37,8 +37,8 @@ const BRIEF_TIME_MAX: Duration = Duration::from_mins(1);
 /// by then. The next upload resumes where an aborted one stopped.
 const LONG_TIME_MAX: Duration = Duration::from_hours(24);
 
-/// How long such a call may go without moving data. A standby's upload blocks new copies, and restic itself may wait
-/// forever.
+/// How long such a call may go without moving data. restic itself may wait forever, and a standby cannot receive new
+/// copies while it is uploading.
 const STALL_TIME_MAX: Duration = Duration::from_mins(2);
 
 /// How long restic gets to remove its lock after SIGINT, which takes one request.

@@ -1,7 +1,8 @@
 //! Downloads a snapshot into the scratch directory, and locates a workload's roots and images in it.
 //!
-//! A stolen host can forge its workload's snapshots. A path from the manifest is therefore used only after checking
-//! that it leads to a file or directory inside the download, without following any symbolic link.
+//! An attacker who has stolen a host can forge its workload's snapshots. A path from the manifest is therefore used
+//! only after checking that it resolves to a file or directory inside the download, without following any symbolic
+//! link.
 
 use std::{
     fs::File,
@@ -80,7 +81,7 @@ fn find_all_roots(top: &Path) -> Result<(Vec<DataRoot>, Vec<PathBuf>), BackupErr
         manifest.add_root(&DataRoot::of_path(manifest::DIRECTORY), manifest::DIRECTORY);
     }
     let roots = manifest.roots();
-    // A root inside another could be written through a symbolic link in the outer one.
+    // Reject nested roots. The outer root could contain a symbolic link that redirects the writes to the inner root.
     let mut places = layout::places(&roots).map_err(|_| damaged("lists a volume or directory with an invalid name"))?;
     places.stable_sort_by_key(PathBuf::clone);
     if roots.len() > ROOTS_MAX || places.windows(2).any(|pair| pair[1].starts_with(&pair[0])) {
@@ -123,7 +124,8 @@ async fn choose_disk(restic: &Restic, contents: &Contents, scratch: &Scratch, di
     let mut needed = contents.bytes;
     let mut advice = FREE_SPACE_HINT;
     if needed > free {
-        // Only the manifest records the size without holes and duplicate hard links.
+        // The download may still fit, because restic's total counts holes and every hard link. Only the manifest
+        // records the size without those.
         let text = restic.read(contents, &format!("/{}", manifest::FILE), manifest::BYTES_MAX).await?;
         let stored_bytes = Manifest::parse(&text)?.stored_bytes;
         if stored_bytes > free || restic.restores_holes() {
@@ -184,7 +186,8 @@ impl SystemData {
         Ok(scratch)
     }
 
-    /// Opens the downloaded files for the copier, together with the workload's copier directory, which holds the vault.
+    /// Opens the downloaded files for the copier, together with the workload's copier directory, which stores the
+    /// blocks of earlier copies (the vault).
     async fn open_download(
         &self,
         workload: &Name,
@@ -240,8 +243,8 @@ impl SystemData {
         self.open_download(&data.workload, data.roots, paths).await
     }
 
-    /// Checks that the engine has the workload's own images. A backup from before the last deploy contains different
-    /// images.
+    /// Checks that the engine has those of the workload's images that are not in a registry. A backup from before the
+    /// last deploy does not provide them, because it contains the earlier images.
     async fn check_own_images(&self, data: &DataRequest) -> Result<(), BackupError> {
         let Some(containers) = &data.program.containers else { return Ok(()) };
         let engine_failure = |reason: String| failure(BackupCause::Other, &reason, "Check the host's container engine");

@@ -70,8 +70,8 @@ pub(super) fn check(repository: &Repository, node: &Path, purpose: Purpose) -> R
     if top.starts_with(node) || own.starts_with(node) || node.starts_with(&own) {
         return refuse(&format!("overlaps the node's data directory {}", node.display()));
     }
-    // The cluster's repository is always created first. If it is missing, this is an unmounted mount point or a
-    // directory that is local to this host.
+    // A workload's repository is always created after the cluster's. If the cluster's is missing, the directory is
+    // either an unmounted mount point or is not shared between the hosts.
     let cluster = format!("{}/config", location::repository(directory, None));
     if repository.workload.is_some() && !Path::new(&cluster).try_exists().map_err(failed)? {
         let what = format!("{directory} on this host does not contain the cluster's repository");

@@ -75,7 +75,8 @@ impl Survey {
             size.add_file(&relative, if about.is_file() { about.len() } else { 0 });
             if about.is_symlink() && self.contents.stray_links.len() < STRAY_LINKS_MAX {
                 let target = fs::read_link(path)?;
-                // Every host or image has its own programs, settings and sockets.
+                // Do not report links to system paths, because every host or image has its own programs, settings and
+                // sockets there.
                 let is_system = fitness::is_system(&target) || OWN_TREES.iter().any(|tree| target.starts_with(tree));
                 let target = target.to_string_lossy().into_owned();
                 let link = StrayLink { root: root.clone(), path: relative.into_owned(), target };
@@ -98,8 +99,8 @@ impl Survey {
     }
 }
 
-/// Reads the run of the last backup that this host made. If it is older than the run in the log, the disk was rolled
-/// back.
+/// Reads the run number (log version) of the last backup that this host made. If the cluster's log has a later run for
+/// this host, the host's disk was rolled back.
 pub(super) fn read_last_run(file: &Path) -> Option<Version> {
     fs::read_to_string(file).ok()?.trim().parse().ok().map(Version)
 }
@@ -107,7 +108,8 @@ pub(super) fn read_last_run(file: &Path) -> Option<Version> {
 pub(super) fn write_last_run(file: &Path, run: Version) -> io::Result<()> {
     let Some(directory) = file.parent() else { return Ok(()) };
     make_directory(directory, 0o700)?;
-    // A power failure may leave the file empty, which is read as unknown. It must not leave the previous number.
+    // Truncate the file and sync it. A power failure may then leave it empty, which is read as unknown. It must not
+    // leave the previous number, which would look like a disk rollback.
     let mut file = File::create(file)?;
     file.write_all(run.0.to_string().as_bytes())?;
     file.sync_all()

@@ -65,7 +65,8 @@ async fn survey(
 }
 
 impl SystemData {
-    /// Locates the data's own roots, and checks that they do not overlap the repository.
+    /// Locates the workload's real data roots, as opposed to a staging copy, and checks that they do not overlap the
+    /// repository.
     async fn find_for_backup(
         &self,
         repository: &Repository,
@@ -80,7 +81,8 @@ impl SystemData {
         Ok(all)
     }
 
-    /// Returns the paths of the data's own roots, provided that restic may read them with the node's privileges.
+    /// Returns the paths of the workload's real data roots, provided that restic may read them with the node's
+    /// privileges.
     async fn paths_in_place(&self, data: &DataRequest, all: Vec<LocatedRoot>) -> Result<Vec<PathBuf>, Error> {
         reject_unsuitable(&all)?;
         if self.user_for(&data.program).await?.is_some() {
@@ -131,8 +133,8 @@ impl SystemData {
         })
         .await?;
         let warning = self.export_images(data, &scratch, &mut manifest).await;
-        // Data is still worth backing up without an image. But if there is no data, the snapshot would only hide an
-        // earlier, complete one.
+        // A backup of the data is still useful if an image could not be exported. If the workload has only images, fail
+        // instead, because the incomplete snapshot would hide an earlier, complete one.
         if has_only_images && let Some(lack) = &warning {
             return Err(BackupError::new(BackupCause::Data, lack.clone()));
         }
@@ -145,8 +147,9 @@ impl SystemData {
         on_own_disk(move || fs::write(written.files().join(manifest::FILE), serde_json::to_vec_pretty(&manifest)?))
             .await?;
 
-        // A staging copy shares its host with the running workload and blocks nothing, so it gets a low priority.
-        // Reading a standby's files blocks new copies.
+        // The upload of a staging copy gets a low priority, because it shares its host with the running workload and
+        // nothing waits for it. The upload of a standby's files does not, because the standby cannot receive new copies
+        // until it finishes.
         let work_kind = if content.is_staged || has_only_images { WorkKind::Background } else { WorkKind::Awaited };
         let total = contents.total();
         let tags = Tags {
@@ -172,7 +175,8 @@ impl SystemData {
             if image.upstream.is_some() || manifest.images.contains(image) {
                 continue;
             }
-            // Services that build the same image share its file, and the engine needs it under each of their names.
+            // Services that build the same image share one file. The manifest still lists each of them, because a
+            // restore must load the image under each of their names.
             if manifest.images.iter().any(|known| known.digest == image.digest) {
                 manifest.images.push(image.clone());
                 continue;

@@ -63,7 +63,7 @@ pub(super) fn keys(model: &Value, name: &str, container: &Value, image: &Value) 
         ("pid", same(&service["pid"], &host["PidMode"]) || host["PidMode"] == "private" || shares_pids),
         ("devices", is_set(&service["devices"]) == is_set(&host["Devices"])),
         ("cap_add", capabilities(&service["cap_add"]) == capabilities(&host["CapAdd"])),
-        // An engine drops a limit that its kernel cannot enforce.
+        // Accept a container without a memory limit, because an engine drops a limit that its kernel cannot enforce.
         ("mem_limit", !is_set(&host["Memory"]) || memory == host["Memory"].as_u64()),
         ("network_mode", (service["network_mode"] == "host") == (host["NetworkMode"] == "host")),
         ("networks", has_networks(model, service, container)),
@@ -80,7 +80,8 @@ fn environment(service: &Value, config: &Value, image: &Value) -> Vec<String> {
         .extend(members(&service["environment"]).map(|(name, value)| (name.clone(), value.as_str().map(Into::into))));
     let differs = |name: &&String| {
         let lower = name.to_lowercase();
-        // The `docker` command adds proxy variables from its own configuration.
+        // Ignore variables that were added automatically. The `docker` command adds proxy variables from its own
+        // configuration.
         let is_added =
             !expected.contains_key(*name) && (lower.ends_with("_proxy") || ENGINES_VARIABLES.contains(&&*lower));
         !is_added && expected.get(*name).and_then(Option::as_ref) != actual.get(*name).and_then(Option::as_ref)

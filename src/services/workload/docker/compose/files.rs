@@ -27,8 +27,8 @@ use crate::workload::docker::{
 pub(super) struct Source<'a> {
     pub(super) tool: &'a Tool,
     pub(super) files: Vec<PathBuf>,
-    /// The name and directory of a running project. The environment that it was started in is unknown, so its files are
-    /// read without this process's variables.
+    /// Set for a running project, to its name and directory. The environment that the project was started in is
+    /// unknown, so its files are read without this process's variables.
     pub(super) running: Option<(&'a str, PathBuf)>,
     pub(super) env_files: Vec<PathBuf>,
 }
@@ -38,8 +38,8 @@ impl Tool {
     /// returns the services whose images are built. The engine is not contacted. A missing tool or an invalid file is
     /// reported as an obstacle.
     ///
-    /// `before` is the workload's current origin, or the default for a new workload. Its profiles stay enabled unless
-    /// the environment specifies other profiles.
+    /// `before` lists the files and profiles of the workload's current version, and is the default for a new workload.
+    /// Those profiles stay enabled unless the environment specifies other profiles.
     #[doc(hidden)]
     pub async fn read_project(&self, files: &[PathBuf], before: &Origin) -> (Description, BTreeSet<String>) {
         let source = Source { tool: self, files: files.to_vec(), running: None, env_files: Vec::new() };
@@ -65,8 +65,9 @@ impl Tool {
         (found, built)
     }
 
-    /// Returns the config hashes of a model whose `env_file`s are resolved. Compose 2 hashes the resolved model when it
-    /// creates a container, but `config --hash` uses the unresolved model.
+    /// Returns each service's config hash for a model whose `env_file`s are already resolved. Compose 2 labels a
+    /// container with the hash of the resolved model, but `config --hash` hashes the files without resolving them, so
+    /// the two hashes can differ.
     pub(super) async fn resolved_hashes(&self, options: &[&str], model: &Value) -> Option<BTreeMap<String, String>> {
         let asking = ["--project-directory=/", "--env-file=/dev/null", "--file=-", "config", "--hash", "*"];
         let arguments: Vec<OsString> = options.iter().chain(&asking).map(OsString::from).collect();
@@ -155,8 +156,8 @@ impl Source<'_> {
         self.values(&names).await
     }
 
-    /// Resolves environment variables. A model does not contain their values, so the tool is given a dummy service that
-    /// references them.
+    /// Returns the values that the tool sees for these environment variables. A model does not contain those values, so
+    /// the tool is asked to resolve a dummy service that references the variables.
     async fn values(&self, names: &[&str]) -> Result<Value, ToolError> {
         let requested: Object = names.iter().map(|name| ((*name).to_owned(), Value::Null)).collect();
         if requested.is_empty() {

@@ -41,8 +41,9 @@ pub(super) fn from_running(files: &[PathBuf], full: &Value, kept: &Value) -> Ori
     origin
 }
 
-/// Restores the original names of networks that Compose names after the project. Otherwise, an update from a different
-/// directory would move every service to a new network.
+/// Keeps the network names of the workload's first version. Compose prefixes them with the project name, which is `now`
+/// in this version and defaults to the directory's name. An update from a different directory would otherwise move
+/// every service to a new network.
 pub(super) fn keep_network_names(project: &mut Project, now: &str) {
     for (key, name) in &mut project.network_names {
         if *name == format!("{now}_{key}")

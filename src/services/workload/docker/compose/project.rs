@@ -59,8 +59,8 @@ pub(super) fn read(found: &mut Description, model: &Value, lines: &Lines, variab
             service["image"].as_str().map_or_else(|| format!("{}-{name}", text(&model["name"])), Into::into);
         found.images.insert(name.clone(), UsedImage { reference, id: None });
         let mut stored = kept(settings, is_one_off(model, name));
-        // Compose keeps an optional dependency on a service in a disabled profile, but rejects it once that service is
-        // absent.
+        // Drop dependencies on services that are not in the model. Compose keeps an optional dependency on a service in
+        // a disabled profile, but would reject that dependency in the stored definition, which omits the service.
         if let Some(Value::Object(needs)) = stored.get_mut("depends_on") {
             needs.retain(|other, _| model["services"].get(other).is_some());
         }
@@ -110,7 +110,8 @@ pub(super) fn read(found: &mut Description, model: &Value, lines: &Lines, variab
 /// Returns the worst-case shutdown time in seconds, given that each service waits for its dependents to stop.
 fn longest_stop(model: &Value) -> u64 {
     let mut chains: BTreeMap<&str, u64> = BTreeMap::new();
-    // Compose rejects cycles, so a chain is at most as long as the number of services.
+    // Each pass extends the dependency chains by at least one service. Compose rejects cycles, so one pass per service
+    // is enough.
     for _ in members(&model["services"]).take(SERVICES_MAX) {
         for (name, service) in members(&model["services"]) {
             let own = service["stop_grace_period"].as_str().map_or(STOP_SECONDS_DEFAULT, service::seconds);
@@ -149,14 +150,16 @@ pub(super) fn is_one_off(model: &Value, name: &str) -> bool {
         || members(&model["services"]).any(|(_, other)| other["depends_on"][name]["condition"] == COMPLETED)
 }
 
-/// Labels the services in `finished`, which had exited successfully at adoption, as one-off. Services whose settings
-/// contradict this, or that are already classified, are first removed from the set.
+/// `finished` lists the services that had exited successfully when the project was adopted. Labels them as one-off
+/// services, which are expected to exit. A service is instead removed from the set if it is already classified, or if
+/// its settings suggest a long-running server.
 pub(super) fn keep_finished(model: &mut Value, finished: &mut BTreeSet<String>) {
     finished.retain(|name| {
         let Some(service) = model["services"][name].as_object() else { return false };
         let is_left_alone =
             restart_policy(service).is_none_or(|policy| policy == "no" || policy.starts_with("on-failure"));
-        // A server that was stopped manually also exits with 0.
+        // Exit status 0 alone does not identify a one-off, because a server that was stopped manually also exits with
+        // 0.
         let is_server = is_set(member(service, "ports"))
             || members(&model["services"])
                 .any(|(_, other)| other["depends_on"][name]["condition"] == "service_healthy");
@@ -177,7 +180,7 @@ fn kept(service: &Object, is_one_off: bool) -> Object {
             deploy.insert("update_config".to_owned(), json!({ "order": START_FIRST }));
         }
     }
-    // All other mounts are stored in the workload's record.
+    // Keep only tmpfs mounts. All other mounts are stored in the workload's record instead of the definition.
     if let Some(Value::Array(volumes)) = kept.get_mut("volumes") {
         volumes.retain(|volume| volume["type"] == "tmpfs");
     }
@@ -185,15 +188,15 @@ fn kept(service: &Object, is_one_off: bool) -> Object {
     let labels = object_at(&mut kept, "labels");
     labels.remove(RESTART);
     labels.extend(restart_policy(service).map(|policy| (RESTART.to_owned(), json!(policy))));
-    // Compose would resolve variables without a value from each host's environment.
+    // Drop variables without a value, because Compose would fill them in from each host's own environment.
     object_at(&mut kept, "environment").retain(|_, value| !value.is_null());
     object_at(&mut kept, "labels").insert(ONE_OFF.to_owned(), json!(is_one_off.to_string()));
     if let Some(Value::Object(networks)) = kept.get_mut("networks") {
         for key in networks.keys().cloned().collect::<Vec<_>>() {
             let endpoint = object_at(networks, &key);
             endpoint.remove("mac_address");
-            // Other containers must be able to reach the service by this name, even while another container holds the
-            // name.
+            // Add `container_name` as a network alias. Other containers must be able to reach the service by that name,
+            // even while the engine has assigned the name to another container.
             if let Some(name) = service.get("container_name") {
                 list_at(endpoint, "aliases").push(name.clone());
             }
@@ -237,8 +240,9 @@ fn file(used: &Value, source: &Value, variables: &Value) -> Result<ProjectFile, 
     })
 }
 
-/// Adds a network to the project. Each replica gets its own copy of a plain network. A network with a fixed name,
-/// subnet or interface can exist only once per host, so replicas share it with the original and with each other.
+/// Adds a network to the project. Each replica gets its own instance of a plain bridge network. A network with a fixed
+/// name, subnet or interface can exist only once per host, so the replicas share it with each other and with the
+/// adopted containers.
 fn add_network(found: &mut Description, project: &mut Project, model: &Value, key: &str) {
     let network = &model["networks"][key];
     let name = text(&network["name"]);

@@ -25,9 +25,9 @@ use crate::workload::docker::{
     names::{GATE_MOUNT, TRIAL},
 };
 
-/// The gate subdirectory for the project's own secrets and configs. A service may see only its own files, so a
-/// project's containers mount parts of the gate instead of the entire directory. Closing the gate also removes those
-/// parts.
+/// The subdirectory of the gate directory that stores the project's own secrets and configs. A service may see only its
+/// own files, so a project's containers mount individual entries instead of the entire gate directory. Closing the gate
+/// makes those mount sources disappear too, so it still keeps the containers from starting.
 const FILES: &str = "files";
 
 /// Builds the model from which the Compose tool creates a replica.
@@ -76,7 +76,8 @@ pub(crate) fn model(project: &Project, setup: &Setup<'_>) -> Result<Value, Engin
             };
             let files = all_files.iter().filter(|file| file.service == *name);
             let volumes = list_at(&mut service, "volumes");
-            // Every service must mount some part of the gate, or it could start after its replica has stopped.
+            // Every service must mount something from the gate directory. Otherwise closing the gate would not block
+            // the service, and it could start after its replica has stopped.
             if setup.epoch == TRIAL || secret_files(setup, name).is_empty() {
                 volumes.push(mount(SECRETS, &format!("{GATE_MOUNT}/{SECRETS}")));
             }
@@ -97,7 +98,8 @@ pub(crate) fn model(project: &Project, setup: &Setup<'_>) -> Result<Value, Engin
     Ok(model)
 }
 
-/// Returns the per-service files for a replica's gate. A dry run gets none, because its gate is on disk.
+/// Returns the per-service files to write to a replica's gate directory. They may contain secrets, so a dry run gets
+/// none: its gate directory is on disk instead of in memory.
 pub(crate) fn files(project: &Project, setup: &Setup<'_>) -> Vec<ProjectFile> {
     if setup.epoch == TRIAL {
         return Vec::new();
@@ -111,8 +113,9 @@ pub(super) fn service_files(project: &Project, setup: &Setup<'_>, service: &str)
     own.chain(secret_files(setup, service)).collect()
 }
 
-/// Returns all secret files of a service if at least one is exclusive to that service. They are mounted individually,
-/// because a file cannot be mounted into the read-only directory that the other services share.
+/// If a service has a secret file that is exclusive to it, returns all of its secret files, and otherwise none. Such a
+/// service mounts each file individually, because its own file cannot be mounted on top of the shared secrets
+/// directory, which is read-only.
 fn secret_files(setup: &Setup<'_>, service: &str) -> Vec<ProjectFile> {
     let mut files = Vec::new();
     let mut has_own = false;
@@ -137,8 +140,9 @@ pub(crate) fn file_name(file: &ProjectFile) -> String {
     HEXLOWER.encode(&postroad_trust::sha256(&[json!(file).to_string().as_bytes()])[..16])
 }
 
-/// Removes files from earlier versions, which would otherwise fill the host's memory. Files that a `listed` container
-/// mounts are kept, because a stopped container may have to start again.
+/// Removes the files of earlier revisions from the gate directory. The directory is in memory, which they would
+/// otherwise fill. Files that a `listed` container mounts are kept, because a stopped container may have to start
+/// again.
 pub(crate) fn clear_gate(files: &[ProjectFile], gate: &Gate, listed: &[Value]) {
     let mut kept: Vec<String> = files.iter().map(file_name).collect();
     for mount in listed.iter().flat_map(|container| items(&container["Mounts"])) {
@@ -146,7 +150,7 @@ pub(crate) fn clear_gate(files: &[ProjectFile], gate: &Gate, listed: &[Value]) {
     }
     for entry in fs::read_dir(Path::new(&gate.directory).join(FILES)).into_iter().flatten().flatten() {
         if !kept.iter().any(|name| entry.file_name() == **name) {
-            // If this fails, the file is removed along with the gate.
+            // If this fails, the file is removed later, along with the gate directory.
             let _ = fs::remove_file(entry.path());
         }
     }
@@ -170,8 +174,8 @@ fn escape(value: &mut Value) {
     }
 }
 
-/// Creates the files and directories that the containers mount. It never creates the gate itself, so a closed gate
-/// stays closed.
+/// Creates the files and directories that the containers mount from the gate directory. It never creates that directory
+/// itself, because doing so would reopen a gate that the keeper has closed.
 pub(crate) fn fill_gate(files: &[ProjectFile], gate: &Gate) -> io::Result<()> {
     let gate = Path::new(&gate.directory);
     for (directory, mode) in [(SECRETS, 0o755), (FILES, 0o700)] {

@@ -1,5 +1,6 @@
-//! Describes a running Compose project. The containers' labels point to the project's files, and those files must match
-//! what is running. Otherwise, the first failover would apply an unintended update.
+//! Describes a running Compose project for adoption. The definition is built from the files that the containers' labels
+//! point to, so those files must match what is running. Otherwise, the first failover would create containers with
+//! different settings.
 
 use std::{collections::BTreeSet, path::PathBuf};
 
@@ -68,7 +69,7 @@ impl Member {
 
 pub(crate) async fn describe(tool: &Tool, name: &str, all: &[Member], is_podman: bool) -> Description {
     let mut found = Description { name: name.to_owned(), is_project: true, ..Description::default() };
-    // A replica also has Compose labels, but no project files.
+    // Reject a project that is already a workload's replica. It has Compose labels too, but no project files.
     if let Some(clone) = all.iter().find(|member| !member.label(OWNER).is_empty()) {
         container::managed(&mut found, &clone.container);
         return found;
@@ -96,14 +97,15 @@ pub(crate) async fn describe(tool: &Tool, name: &str, all: &[Member], is_podman:
     let lines = Lines::read(&files);
     let source = Source { tool, files, running: Some((name, directory)), env_files };
     let Some(mut model) = source.model(&mut found, &[]).await else { return found };
-    // The labels do not record which profiles were enabled.
+    // The labels do not record which profiles were enabled. If a running service is missing from the model, read the
+    // files again with all profiles enabled.
     let mut options: &[&str] = &[];
     if all.iter().any(|member| member.is_alive() && model["services"].get(member.service()).is_none()) {
         options = &["--profile", "*"];
         let Some(full) = source.model(&mut found, options).await else { return found };
         model = full;
     }
-    // Without the hashes, every container is compared key by key.
+    // Ignore errors. Without the config hashes, every container is compared with the files key by key.
     let mut hashes: Hashes = source.hashes(options).await.unwrap_or_default().into_iter().collect_set();
     if all.iter().any(|member| !member.has_hash(&hashes)) {
         hashes.extend(tool.resolved_hashes(options, &model).await.unwrap_or_default());
@@ -191,7 +193,8 @@ fn take_mounts(found: &mut Description, member: &Member, all: &[Member], provide
         let is_known = provided.iter().any(|path| cleaned_path(path) == mount.target)
             || inherited.iter().any(|actual| actual.target == mount.target && actual.source == mount.source)
             || mounted.mounts.iter().any(|entry| entry.mount.service == service && entry.mount.target == mount.target);
-        // Compose carries an image's volume over to the next container, even if the files once gave it a name.
+        // Accept a volume at a path where the image declares one, even if it is a named volume. When Compose recreates
+        // a container it reuses that volume, even if only an earlier version of the files named it.
         let is_of_image = mount.origin == MountOrigin::Anonymous
             || mount.origin == MountOrigin::Volume
                 && members(&member.image["Volumes"]).any(|(path, _)| cleaned_path(path) == mount.target);

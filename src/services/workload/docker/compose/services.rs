@@ -1,4 +1,5 @@
-//! Extracts what the driver needs to know about each service, and builds models that create only some of the services.
+//! Extracts what the node's replica driver needs to know about each service, and builds models that create only some of
+//! the services.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -51,7 +52,8 @@ pub(crate) fn services(plan: &ContainerPlan) -> Result<Vec<Service>, EngineError
         let networks: Value = members(&service["networks"]).map(|(key, _)| model["networks"][key].clone()).collect();
         let files = replica::service_files(&project, &setup, name);
         let settings = postroad_trust::sha256(&[json!([shape, networks, files]).to_string().as_bytes()]);
-        // Exclude these keys, because they depend on whether the original is on this host.
+        // The second digest also excludes these keys, because they depend on whether the adopted containers are on this
+        // host.
         shape.retain(|key, _| key != "hostname" && key != "ports");
         let work = postroad_trust::sha256(&[json!([shape, files]).to_string().as_bytes()]);
         Service {
@@ -124,7 +126,8 @@ fn name_containers(service: &mut Object, part: &Part) {
     }
     for link in items(&service.remove("links").unwrap_or_default()) {
         let (other, alias) = text(link).split_once(':').unwrap_or_else(|| (text(link), text(link)));
-        // On a project network, the engine resolves a link's target by name. The default bridge has no name resolution.
+        // Choose how to refer to the link's target. On a project network, the engine resolves it by service name. The
+        // default bridge has no name resolution, so the container ID is needed there.
         let is_named = service.get("network_mode").is_none_or(|mode| mode != "bridge");
         match part.others.get(other) {
             _ if part.counts.contains_key(other) => list_at(service, "links").push(link.clone()),

@@ -17,9 +17,9 @@ use crate::workload::docker::{
     mounts::described::{RELATIVE, cleaned_path},
 };
 
-/// An alias for the root directory. If the project directory is given with this prefix, relative paths resolve to paths
-/// with the prefix and absolute paths do not. The tool's `--no-path-resolution` is no alternative, because it fails to
-/// find `env_file` files.
+/// An alias for the root directory, which is used to detect relative paths. If the project directory is passed with
+/// this prefix, the paths that were relative have the prefix in the tool's output, and absolute paths do not. The
+/// tool's `--no-path-resolution` cannot be used instead, because the tool then fails to find `env_file` files.
 const ROOT_ALIAS: &str = "/proc/self/root";
 
 /// The proxy keys in the `docker` command's configuration, and the corresponding environment variables.
@@ -96,7 +96,7 @@ pub(super) fn add_proxies(model: &mut Value, proxies: &Value) {
     }
 }
 
-/// Preserves the proxy variables of a running container that come from neither its files nor its image.
+/// Copies a running container's proxy variables into the model, if they come from neither its files nor its image.
 pub(super) fn keep_proxies(model: &mut Value, service: &str, container: &Value, image: &Value) {
     let Some(Value::Object(service)) = model["services"].get_mut(service) else { return };
     let own = items(&container["Config"]["Env"]).iter().filter(|line| !items(&image["Env"]).contains(line));

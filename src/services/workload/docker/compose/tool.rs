@@ -75,8 +75,8 @@ impl Tool {
         Self { configured, is_remote: false }
     }
 
-    /// Sets whether the tool runs on a machine outside the cluster, whose proxy settings do not apply to the
-    /// containers.
+    /// Sets whether the tool runs on a machine outside the cluster. If it does, that machine's proxy settings are not
+    /// passed on to the containers.
     #[doc(hidden)]
     #[must_use]
     pub fn afar(self, is_remote: bool) -> Self {

@@ -1,7 +1,9 @@
-//! Extracts the settings that clones of a running container keep, which are all the settings that the operator chose.
+//! Extracts the settings that the operator chose for a running container. The containers that later replace it (its
+//! clones) are created with these settings.
 //!
-//! The engine reports those settings merged with the defaults of the image and the engine. A stored default would stay
-//! in effect after an image update, or be wrong on another engine.
+//! The engine reports those settings merged with the defaults of the image and the engine, so the defaults have to be
+//! filtered out. If a default were stored, it would stay in effect after an image update, or be wrong on another
+//! engine.
 
 use postroad_core::collect::{Collect, StableSort};
 use serde_json::{Value, json};
@@ -12,8 +14,8 @@ use crate::workload::docker::{
     obstacles::stored::CONFIG_KEYS,
 };
 
-/// The `HostConfig` keys that are set separately for each replica, or that only matter to the command that created the
-/// original.
+/// The `HostConfig` keys that are not copied to a clone. Each is either set separately for each replica, or mattered
+/// only to the command that created the adopted container.
 const REPLACED: [&str; 9] = [
     "AutoRemove",
     "Binds",
@@ -126,11 +128,13 @@ impl Inspected {
                 kept.insert(key.to_owned(), own);
             }
         }
-        // Without an entrypoint, the engine would use the image's. A list with one empty string clears it.
+        // The container cleared its image's entrypoint. If the key were omitted, the engine would use that entrypoint
+        // again, so clear it explicitly with a list of one empty string.
         if is_set(&self.image["Entrypoint"]) && !is_set(&config["Entrypoint"]) {
             kept.insert("Entrypoint".to_owned(), json!([""]));
         }
-        // A container that overrides the entrypoint does not inherit the image's command.
+        // Keep the command even if it equals the image's, because a container that overrides the entrypoint does not
+        // inherit the image's command.
         if kept.contains_key("Entrypoint") && is_set(&config["Cmd"]) {
             kept.insert("Cmd".to_owned(), config["Cmd"].clone());
         }
@@ -143,8 +147,8 @@ impl Inspected {
 
     fn host(&self) -> Object {
         let is_default = |key: &str, value: &Value| match key {
-            // The command line can only clear these lists, so a non-empty list is a default. The defaults grow with
-            // each release.
+            // The command line can only clear these lists, so a non-empty list is the engine's default. It is not
+            // stored, because each engine release adds paths to it.
             "MaskedPaths" | "ReadonlyPaths" => is_set(value),
             "CgroupnsMode" => *value == if self.engine["CgroupVersion"] == "2" { "private" } else { "host" },
             "LogConfig" => value["Type"] == self.engine["LoggingDriver"] && !is_set(&value["Config"]),
@@ -168,7 +172,8 @@ impl Inspected {
         let mut endpoints = Vec::new();
         for (network, endpoint) in members(&self.container["NetworkSettings"]["Networks"]) {
             if !is_builtin(network) {
-                // A clone has a different name, but other containers still use the original's name to reach it.
+                // Add the adopted container's name as an alias. A clone has a different name, but other containers
+                // still use the old name to reach it.
                 let aliases = items(&endpoint["Aliases"]).iter().map(text).chain([self.name()]);
                 let mut aliases: Vec<String> =
                     aliases.filter(|alias| *alias != self.short_id()).map(str::to_owned).collect();
@@ -186,8 +191,8 @@ impl Inspected {
     }
 }
 
-/// Returns the settings of a bridge network, which another host can recreate with a subnet that is free there. Other
-/// drivers depend on the host's hardware.
+/// Returns the settings of a bridge network, from which another host can recreate it with a subnet that is free there.
+/// Returns `None` for other drivers, because they depend on the host's hardware.
 fn bridge(network: &Value) -> Option<Bridge> {
     (network["Driver"] == "bridge").then(|| Bridge {
         is_internal: network["Internal"] == true,

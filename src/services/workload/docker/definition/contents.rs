@@ -1,8 +1,8 @@
 //! The content of a definition, and its encoding as deflate-compressed JSON. Equal definitions encode to identical
 //! bytes.
 //!
-//! A definition contains no images or mounts, because the revision records those. It contains passwords, so it
-//! implements `Debug` only in tests.
+//! A definition does not include images or mounts, because the workload's revision records those. It contains
+//! passwords, so it implements `Debug` only in tests.
 
 use std::{
     collections::BTreeMap,
@@ -49,7 +49,7 @@ pub(crate) struct Cloned {
     /// The networks that the container joins, with its aliases on each. The first network is its `NetworkMode`.
     pub(crate) endpoints: Vec<(String, Vec<String>)>,
     pub(crate) networks: Networks,
-    /// The engine's `IPAMConfig` for each network on which the original has a static address.
+    /// The engine's `IPAMConfig` for each network on which the adopted container has a static address.
     #[serde(skip_serializing_if = "Object::is_empty")]
     pub(crate) addresses: Object,
     #[serde(skip_serializing_if = "MountedFiles::is_empty")]
@@ -61,7 +61,8 @@ pub(crate) struct Cloned {
 #[cfg_attr(test, derive(Debug))]
 #[serde(default)]
 pub(crate) struct Project {
-    /// A control node ignores this field when it compares two definitions.
+    /// The files and profiles that the definition was built from. A control node ignores this field when it compares
+    /// two definitions.
     pub(crate) origin: Origin,
     /// The services, in Compose's canonical form.
     pub(crate) services: BTreeMap<String, Object>,
@@ -102,7 +103,8 @@ pub(crate) struct Bridge {
 }
 
 impl Project {
-    /// Attaches the services to the networks of the named project, where originals may still be running alongside them.
+    /// Attaches the services to the networks of the named Compose project instead of private ones, because adopted
+    /// containers of that project may still be running there.
     pub(crate) fn join_networks_of(&mut self, project: &str) {
         for (key, network) in std::mem::take(&mut self.own_networks) {
             let name = format!("{project}_{key}");

@@ -39,7 +39,8 @@ pub async fn create(client: &Client, tool: &Tool, setup: &Setup<'_>) -> Result<(
 
 pub(crate) async fn reserve_subnets(client: &Client, setup: &Setup<'_>) -> Result<(), EngineError> {
     for network in subnets::fixed(setup.plan) {
-        // If the engine rejects a network, the error is reported for the workload that the network belongs to.
+        // Ignore a rejected network, because it may belong to another workload. The error is reported when the
+        // network's own workload is created.
         match add_networks(client, &network, setup).await {
             Err(error) if error.is_transient() => return Err(error),
             Ok(()) | Err(_) => {}
@@ -84,7 +85,8 @@ async fn container(client: &Client, cloned: &Cloned, setup: &Setup<'_>) -> Resul
     }
     check(&created, setup)?;
     let ignored = request::ignored(&request, &created);
-    // Podman reports settings in a different form than it accepts them, so they cannot be compared.
+    // Skip this check on Podman. It reports settings in a different form than it accepts them, so they cannot be
+    // compared with the request.
     if !ignored.is_empty() && !setup.info.is_podman {
         let version = &setup.info.version;
         let ignored = some(ignored);
@@ -130,7 +132,7 @@ pub(crate) async fn project(
     Ok(created)
 }
 
-/// Writes the per-service files to the gate.
+/// Writes each service's secrets and configs to the replica's gate directory.
 pub(crate) fn fill_gate(project: &Project, setup: &Setup<'_>) -> Result<(), EngineError> {
     let Some(gate) = setup.gate else { return Ok(()) };
     replica::fill_gate(&replica::files(project, setup), gate).map_err(|error| {
@@ -198,7 +200,8 @@ pub(crate) fn check(created: &Value, setup: &Setup<'_>) -> Result<(), EngineErro
     if setup.info.is_podman {
         return Ok(());
     }
-    // A mount that creates a missing source would reopen a closed gate.
+    // Closing the gate blocks a start only if the container bind-mounts something from the gate directory. The mount
+    // must not create a missing source, because that would reopen a closed gate.
     let is_gated = items(&host["Mounts"]).iter().any(|mount| {
         mount["Type"] == "bind"
             && Path::new(text(&mount["Target"])).starts_with(GATE_MOUNT)

@@ -68,8 +68,8 @@ pub async fn describe(client: &Client, tool: &Tool, query: OriginalQuery) -> Res
     project(client, tool, name, &listed, is_podman).await.map(block_old_cli).map(Some)
 }
 
-/// Adds an obstacle to a description that has mounts, because the CLI of an earlier release would adopt the definition
-/// without them. Newer CLIs ignore this obstacle if there is a definition.
+/// Keeps the CLI of an earlier release from adopting something that has mounts, because it would adopt the definition
+/// without them. This adds an obstacle, which newer CLIs ignore if the description has a definition.
 fn block_old_cli(mut found: Description) -> Description {
     if found.definition.is_some() && !found.mounted.mounts.is_empty() {
         let message = format!("{} has mounts, which this release of the CLI cannot adopt", found.name);
@@ -208,9 +208,9 @@ async fn image_config(client: &Client, id: &str) -> Result<Option<Value>, Engine
     }
 }
 
-/// Finds the ID of an image that has the same manifest as the one that a container was created from. In the containerd
-/// store, the ID also covers the build record. A rebuild without changes therefore produces a new ID, while Compose
-/// keeps the container.
+/// Finds an image with the same manifest as the image that a container was created from, and returns its ID. In the
+/// containerd store, an image's ID also covers its build record. A rebuild without changes therefore gives the same
+/// content a new ID, while Compose keeps the container that refers to the old ID.
 async fn rebuilt_image(client: &Client, container: &Value) -> Result<Option<String>, EngineError> {
     let Some(digest) = container["ImageManifestDescriptor"]["digest"].as_str() else { return Ok(None) };
     let images = client.get("/images/json?manifests=1").await?;

@@ -71,8 +71,8 @@ pub(super) fn published(contents: &Contents) -> Vec<(SocketAddr, bool)> {
     }
 }
 
-/// Tries to bind an address, and returns the error on failure. The socket never listens, so it cannot steal
-/// connections.
+/// Tries to bind an address, and returns the error on failure. The socket never listens, so it cannot take connections
+/// away from another program.
 fn try_bind(address: SocketAddr, is_udp: bool) -> Option<BindError> {
     let socket =
         Socket::new(Domain::for_address(address), if is_udp { Type::DGRAM } else { Type::STREAM }, None).ok()?;
@@ -90,8 +90,8 @@ fn obstacle(&(address, is_udp): &(SocketAddr, bool)) -> Option<String> {
     Some(format!("this host could not publish {address}, because {error}. {hint}, or change the workload's ports"))
 }
 
-/// Returns the addresses that a workload cannot publish, with a reason for each. Ports that its own containers hold are
-/// ignored.
+/// Returns the addresses that a workload cannot publish, with a reason for each. Ports that the workload's own
+/// containers use are ignored.
 pub(crate) async fn find_busy(
     client: &Client,
     workload: &Name,

@@ -1,5 +1,5 @@
-//! Finds `host` mounts and external networks that have disappeared from a standby. No container uses them there, so a
-//! prune can remove them long after the dry run passed.
+//! Finds `host` mounts and external networks that have disappeared from a standby. A standby runs no container that
+//! uses them, so a prune can remove them long after the standby's dry run passed.
 
 use std::{path::Path, time::Duration};
 
@@ -22,8 +22,8 @@ const PATH_CHECK_TIMEOUT: Duration = Duration::from_secs(5);
 /// Limits concurrent path checks, because each hung check ties up a thread.
 static PATH_CHECKS: Semaphore = Semaphore::const_new(8);
 
-/// Lists the sources and networks that appear to be missing. Only a dry run is conclusive, because the engine may see
-/// different paths than the node.
+/// Lists the mount sources and networks that appear to be missing. The caller must confirm this with a dry run, because
+/// the engine may see different paths than the node.
 pub(crate) async fn find_missing(client: &Client, plan: &ContainerPlan) -> Result<Vec<String>, EngineError> {
     let mut missing = Vec::new();
     if !plan.data.is_standby {

@@ -52,7 +52,7 @@ pub(super) fn container(cloned: &Cloned, setup: &Setup<'_>, image_user: &str) ->
     }
 
     let labels = object_at(&mut config, "Labels");
-    // Clear these labels, because a container inherits its image's labels and a Compose-built image names a project.
+    // Clear the Compose labels. An image that Compose built has a project label, which the container would inherit.
     labels.extend([COMPOSE_PROJECT, COMPOSE_SERVICE, ONE_OFF].map(|key| (key.to_owned(), json!(""))));
     setup.add_labels(labels);
     if !setup.publishes() {
@@ -69,7 +69,8 @@ pub(super) fn container(cloned: &Cloned, setup: &Setup<'_>, image_user: &str) ->
     host.insert("RestartPolicy".to_owned(), json!({ "Name": "no" }));
     if let Some(gate) = setup.gate {
         host.insert("CgroupParent".to_owned(), json!(gate.cgroup_parent));
-        // Use `Mounts`, because the engine creates a missing source in `Binds`, which would reopen a closed gate.
+        // Use `Mounts` instead of `Binds`. For `Binds`, the engine creates a missing source, so it would recreate the
+        // gate directory and start the container after the keeper has closed the gate.
         let mount = json!({ "Type": "bind", "Source": gate.directory, "Target": GATE_MOUNT, "ReadOnly": true });
         list_at(&mut host, "Mounts").push(mount);
     }
@@ -84,8 +85,8 @@ pub(super) fn container(cloned: &Cloned, setup: &Setup<'_>, image_user: &str) ->
     Ok(config.into())
 }
 
-/// Builds a network endpoint. Only a clone that replaces the original keeps a static address, so that no two containers
-/// share it.
+/// Builds a network endpoint. A static address is kept only by the clone that replaces the adopted container on its own
+/// host, so that two containers never have the same address.
 pub(super) fn endpoint(cloned: &Cloned, setup: &Setup<'_>, network: &str, aliases: &[String]) -> Value {
     match cloned.addresses.get(network) {
         Some(address) if setup.plan.has_original && setup.publishes() => {
@@ -113,8 +114,8 @@ fn limit(host: &mut Object, limits: Limits) {
     }
 }
 
-/// Builds the body of `POST /networks/create`. The network belongs to no replica, because other workloads may share it
-/// later.
+/// Builds the body of `POST /networks/create`. The network is not labeled as part of a replica, because other workloads
+/// may share it later.
 pub(super) fn network(name: &str, bridge: &Bridge, setup: &Setup<'_>) -> Value {
     json!({
         "Name": name,
@@ -128,8 +129,8 @@ pub(super) fn network(name: &str, bridge: &Bridge, setup: &Setup<'_>) -> Value {
     })
 }
 
-/// Returns the requested settings that are missing from the created container. An engine ignores settings that it does
-/// not know.
+/// Returns the requested settings that are missing from the created container. This detects an engine that is too old,
+/// because an engine silently ignores settings that it does not know.
 pub(super) fn ignored(request: &Value, created: &Value) -> Vec<String> {
     let parts = [
         (&request["HostConfig"], &created["HostConfig"]),

@@ -24,7 +24,7 @@ use crate::workload::{
     message::EPOCH_VARIABLE,
 };
 
-/// The gate subdirectory that holds the workload's secret files.
+/// The subdirectory of the gate directory that stores the workload's secret files.
 pub(crate) const SECRETS: &str = "secrets";
 
 /// Everything that is needed to create the containers of one epoch.
@@ -34,7 +34,8 @@ pub struct Setup<'a> {
     pub name: String,
     pub labels: BTreeMap<String, String>,
     pub epoch: Epoch,
-    /// Containers without a gate are not fenced, and must never be started.
+    /// The directory and cgroup through which the keeper fences the containers. Containers that are created without a
+    /// gate are not fenced, and must never be started.
     pub gate: Option<&'a Gate>,
     pub plan: &'a ContainerPlan,
     /// The engine's name for each service's image.
@@ -54,8 +55,8 @@ pub(super) fn publishes(plan: &ContainerPlan) -> bool {
 }
 
 impl Setup<'_> {
-    /// Decodes the definition, and rejects it if it requests something that no replica may have. A plain image has an
-    /// empty definition.
+    /// Decodes the definition, and rejects it if it has a setting that is forbidden for replicas. A workload that was
+    /// created from just an image gets an empty definition.
     pub(crate) fn contents(&self) -> Result<Contents, EngineError> {
         let mut contents = match &self.plan.definition {
             Some(definition) => Contents::decode(definition).map_err(EngineError::refused)?,
@@ -89,9 +90,10 @@ impl Setup<'_> {
         publishes(self.plan)
     }
 
-    /// Returns a stable hostname for a service that has data and does not set a hostname. Docker keeps a container and
-    /// its hostname across crashes and reboots, and some message brokers locate their data by hostname. If there is an
-    /// original, its hostname is used on every host.
+    /// Returns a stable hostname for a service that has data and does not set a hostname. Some message brokers locate
+    /// their data by hostname. That works under plain Docker, which keeps a container and its hostname across crashes
+    /// and reboots, so the hostname must not change here either. If the service was adopted, the adopted container's
+    /// hostname is used on every host.
     pub(crate) fn stable_host_name(&self, service: &str, network_mode: &str, uts_mode: &str) -> Option<String> {
         let mut mounts = self.plan.program.containers.iter().flat_map(|containers| &containers.mounts);
         let has_data = mounts.any(|mount| mount.service == service && mount.kind == MountKind::Data);

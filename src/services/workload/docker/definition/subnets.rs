@@ -5,9 +5,9 @@ use postroad_actors::ports::engine::ContainerPlan;
 use super::contents::{Contents, Networks};
 use crate::workload::docker::obstacles::stored;
 
-/// Returns the fixed-subnet networks of all definitions that this host is preparing, one network per entry. They are
-/// created before any other network. The engine then avoids these subnets, but still allocates from its own pools and
-/// avoids the host's routes.
+/// Returns the fixed-subnet networks of all definitions that this host is preparing, one network per entry. The caller
+/// creates them before any other network, so that the engine does not allocate their subnets. The engine still chooses
+/// all other subnets itself, from its own pools and without conflicts with the host's routes.
 pub(crate) fn fixed(plan: &ContainerPlan) -> Vec<Networks> {
     let mut all = Networks::new();
     let decoded = plan.neighbors.iter().filter_map(|definition| Contents::decode(definition).ok());

@@ -242,7 +242,7 @@ fn av52_create_request_includes_epoch_and_fencing() {
     assert_eq!(request::container(&cloned, &replica.setup(), "app:app"), Ok(expected));
 }
 
-// AV-17: ports are published only on the original's host.
+// AV-17: ports are published only on the host where the container was adopted.
 #[test]
 fn only_a_clone_that_replaces_the_original_publishes_ports() {
     let cloned = recorded(NEW, &[]).cloned();

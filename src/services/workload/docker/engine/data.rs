@@ -20,8 +20,9 @@ use crate::workload::docker::{
     },
 };
 
-/// Adapts a plan for a dry run, which must not write to the data. This is necessary because the engine populates an
-/// empty volume when it creates a container. A standby may not have the data yet, so it uses scratch volumes instead.
+/// Adapts a plan for a dry run, which must not write to the data. The engine normally copies an image's files into an
+/// empty volume when it creates a container, so that is turned off. A standby may not have the data yet, so its dry run
+/// mounts scratch volumes instead.
 pub(super) fn for_trial(plan: &ContainerPlan) -> ContainerPlan {
     let mut trial = plan.clone();
     let mounts = trial.program.containers.iter_mut().flat_map(|containers| &mut containers.mounts);
@@ -37,7 +38,7 @@ pub(super) fn for_trial(plan: &ContainerPlan) -> ContainerPlan {
 impl SystemEngine {
     pub(crate) async fn volume(&self, name: &str) -> Result<Volume, EngineError> {
         match self.0.client.get(&format!("/volumes/{}", escaped(name))).await {
-            // Podman also matches a prefix of a name.
+            // Compare the name, because Podman also returns a volume whose name merely starts with it.
             Ok(inspected) if inspected["Name"] == name => Ok(Volume::from_inspection(&inspected)),
             Err(error) if error.kind != EngineErrorKind::Missing => Err(error),
             Ok(_) | Err(_) => Ok(Volume::Missing),

@@ -1,4 +1,4 @@
-//! The engine operations on containers that someone else created for a project's services.
+//! The engine operations on foreign containers: those that someone other than a node created for a project's services.
 
 use std::collections::BTreeSet;
 
@@ -20,8 +20,9 @@ use crate::workload::docker::{
 };
 
 impl SystemEngine {
-    /// Disables the restart policies of stopped foreign containers that would write to a standby's copy after a reboot.
-    /// They would otherwise count as users of the data. The replica blocks them if the standby is promoted.
+    /// Disables the restart policies of stopped foreign containers that mount a standby's copy of the data. The engine
+    /// would otherwise start them after a reboot, so they would count as other writers of the data. If the standby is
+    /// promoted, the new replica blocks them from starting at all.
     pub(crate) async fn disable_leftover_restarts(&self, program: &ProgramSpec) -> Result<(), EngineError> {
         let client = &self.0.client;
         for listed in items(&foreign::list_all(client).await?) {
@@ -29,7 +30,7 @@ impl SystemEngine {
                 && foreign::is_stopped(listed)
                 && foreign::shares_mount(listed, program, &[MountKind::Data]);
             if is_leftover && is_live(client, listed).await {
-                // If this fails, the check of the data's users reports the container.
+                // If this fails, the later check for other users of the data reports the container.
                 let _ = self.set_restart_policy(text(&listed["Id"]).to_owned(), "no".to_owned()).await;
             }
         }

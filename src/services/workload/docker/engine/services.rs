@@ -34,7 +34,7 @@ use crate::workload::docker::{
 /// How long the engine may take to kill a container and respond, after the stop timeout has expired.
 const KILL_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// How long the services wait for a disk write. After that, the write continues in the background.
+/// How long to wait for a project's state to be written to disk. After that, the write continues in the background.
 const WRITE_WAIT: Duration = Duration::from_secs(5);
 
 impl Shared {
@@ -97,8 +97,8 @@ fn follow_deployed_files(lasting: &PersistentDirectory, plan: &ContainerPlan) {
 impl ProjectEngine for SystemEngine {
     fn services(&self, plan: &ContainerPlan) -> Result<Vec<Service>, EngineError> {
         let mut all = services(plan)?;
-        // On Podman, the Compose tool creates the containers directly and would replace the old ones, so they cannot
-        // overlap.
+        // On Podman, a service's old and new containers cannot run at the same time. The Compose tool creates the
+        // containers directly there, instead of through templates, and would replace the old ones.
         if lock(&self.0.info).as_ref().is_some_and(|info| info.is_podman) {
             for service in &mut all {
                 service.starts_first = false;
@@ -110,7 +110,7 @@ impl ProjectEngine for SystemEngine {
 
     fn provide(&self, plan: Arc<ContainerPlan>, site: Site) -> EngineFuture<()> {
         self.with(|shared| async move {
-            // Existing containers do not need image names.
+            // Leave the image names empty, because no container is created here.
             let ensure_images = (BTreeMap::new(), shared.cached_info().await?);
             let setup = shared.setup_at(&plan, &site, &ensure_images);
             shared.creation(&setup, &site).provide().await?;

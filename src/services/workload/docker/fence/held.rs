@@ -1,5 +1,5 @@
-//! Tracks the first process of each of a replica's containers. The keeper holds a pidfd for each, so it never signals
-//! an unrelated process that reused the PID.
+//! Tracks the first process (PID 1) of each of a replica's containers. The keeper refers to each process by a pidfd, so
+//! it never signals an unrelated process that reused the PID.
 
 use std::{
     future::poll_fn,
@@ -29,7 +29,8 @@ use crate::workload::{
     process::KILLED,
 };
 
-/// The length of a full container ID. A shorter string could match part of any cgroup's name.
+/// The length of a full container ID. Shorter IDs are rejected, because they could match part of an unrelated cgroup's
+/// name.
 const ID_DIGITS: usize = 64;
 
 /// The range of real-time signals, as engines number them.
@@ -49,7 +50,8 @@ struct TrackedContainer {
     signalled: Option<Instant>,
     tie: Option<Tie>,
     has_exited: bool,
-    /// The exit status. The keeper is not the parent, so it learns the status only for a tied process.
+    /// The exit status. The keeper is not the process's parent, so it learns the status only if it traces the process
+    /// (see [`Tie`]).
     status: Option<u8>,
 }
 
@@ -92,8 +94,8 @@ impl TrackedContainer {
         let pid = i32::try_from(process.pid).ok().and_then(Pid::from_raw);
         let pid = pid.ok_or_else(|| failed(io::ErrorKind::InvalidInput.into()))?;
         let pidfd = pidfd_open(pid, PidfdFlags::empty()).map_err(|error| failed(error.into()))?;
-        // Read this after opening the pidfd, and check afterwards that the process is alive, so both refer to the same
-        // process.
+        // Read the cgroups after opening the pidfd, and then check that the pidfd's process is still alive. That proves
+        // that the PID was not reused in between, so the pidfd and the cgroups belong to the same process.
         let groups = std::fs::read_to_string(format!("/proc/{}/cgroup", process.pid)).map_err(failed)?;
         if has_exited(&pidfd) {
             return Err(HoldError::Exited { short_id: short_id() });
@@ -184,7 +186,7 @@ impl Containers {
         Self { record, held: Vec::new(), wants_tie, is_stopping: false }
     }
 
-    /// Opens containers that are already running, without affecting them yet.
+    /// Tracks adopted containers that are already running. This does not affect them yet.
     pub(super) fn original(processes: &[FirstProcess], wants_tie: bool) -> Result<Self, HoldError> {
         let held = processes.iter().map(TrackedContainer::open).collect::<Result<Vec<_>, _>>()?;
         let groups: Option<Vec<PathBuf>> = held.iter().map(|process| process.group.clone()).collect();
@@ -196,8 +198,9 @@ impl Containers {
         Ok(Self { held, ..containers })
     }
 
-    /// Turns this into the containers of a project, of which `originals` are already running. If none are running, the
-    /// node may restart the originals whose cgroups are in `earlier`.
+    /// Adds a project's adopted containers, of which `originals` are the running ones. If none is running, the keeper
+    /// instead takes over their cgroups as an earlier keeper recorded them (`earlier`), so that the node may restart
+    /// those containers.
     pub(super) fn into_project(
         mut self,
         originals: &[FirstProcess],
@@ -221,9 +224,10 @@ impl Containers {
         Ok(self)
     }
 
-    /// Starts tracking a container that was started behind the gate.
+    /// Starts tracking a container that the node has started. Fails if the container is outside the replica's cgroups.
     pub(super) fn hold(&mut self, process: &FirstProcess, rule: Option<StopRule>) -> Result<(), HoldError> {
-        // Forget exited processes, because a service may restart indefinitely.
+        // Forget the exited processes of one-off entries, which include all of a project's services. A service may
+        // restart any number of times, so the list would otherwise keep growing.
         self.held.retain(|held| !held.has_exited || !held.is_one_off);
         let is_same = |held: &TrackedContainer| {
             held.container == process.container && held.pid.as_raw_pid() as u32 == process.pid
@@ -243,8 +247,9 @@ impl Containers {
         Ok(())
     }
 
-    /// During a stop, signals the containers that no running container depends on, and kills those whose grace period
-    /// has expired. If `has_time` is false, all containers are signaled immediately.
+    /// Advances a stop in dependency order. Sends the stop signal to each container once the containers that depend on
+    /// it have exited, and kills those whose grace period has expired. If `has_time` is false, dependencies are ignored
+    /// and all containers are signaled immediately.
     pub(super) fn signal_due(&mut self, has_time: bool) {
         if !self.is_stopping {
             return;
@@ -274,7 +279,9 @@ impl Containers {
         }
     }
 
-    /// Returns whether nothing is running behind the gate. If so, closes the gate so that this stays true.
+    /// Returns whether only adopted containers are running, which means that the cgroup for Postroad's own containers
+    /// is empty. If it is, this closes the gate and checks again, so that none of those containers can start
+    /// afterwards.
     pub(super) fn has_only_originals(&self) -> bool {
         let enclosure = &self.record.enclosure;
         let is_empty = || enclosure.gate.as_ref().is_none_or(|gate| Cgroup::at(gate.cgroup.clone().into()).is_empty());
@@ -287,8 +294,8 @@ impl Containers {
         }
     }
 
-    /// Ties a container to the keeper. If that fails, the container still runs, and the record shows why it is not
-    /// tied.
+    /// Attaches to a container with ptrace, so that the kernel kills it if the keeper dies. If that fails, the
+    /// container keeps running, and the reason is recorded in `untied`.
     fn tie(&mut self, index: usize) {
         let held = &mut self.held[index];
         match self.wants_tie.then(|| Tie::new(held.pid)) {
@@ -300,7 +307,8 @@ impl Containers {
         }
     }
 
-    /// Starts to untie all containers. [`Self::poll_processes`] finishes the job.
+    /// Starts to end the ptrace attachment of all containers. [`Self::poll_processes`] completes that for each process
+    /// once it has paused.
     pub(super) fn untie_all(&mut self) {
         for tie in self.held.iter_mut().filter_map(|held| held.tie.as_mut()) {
             tie.release();
@@ -331,10 +339,11 @@ impl Containers {
         .await;
     }
 
-    /// Forwards pending signals to tied processes, and records which processes have exited.
+    /// Forwards pending signals to the traced processes, and records which processes have exited.
     pub(super) fn poll_processes(&mut self) {
         for held in self.held.iter_mut().filter(|held| !held.has_exited) {
-            // Check for the exit first, so that the tie has the status of every process that is seen to have exited.
+            // Poll the pidfd before collecting the ptrace status. In the opposite order, a process that exits between
+            // the two calls would be recorded as exited without its exit status.
             held.has_exited = has_exited(held.pidfd.get_ref());
             let Some(end) = held.tie.as_ref().and_then(Tie::resume_if_stopped) else { continue };
             held.tie = None;
@@ -367,7 +376,8 @@ impl Subject for Containers {
     }
 
     fn terminate(&mut self) {
-        // If this fails, the kill step retries, and does not report success until the gate is closed.
+        // Close the gate first, so that no container can start during the stop. If this fails, `kill_all` retries, and
+        // does not report success until the gate is closed.
         self.record.enclosure.close();
         self.is_stopping = true;
     }
@@ -375,7 +385,7 @@ impl Subject for Containers {
     fn kill_all(&mut self) -> bool {
         let is_empty = self.record.enclosure.kill();
         for held in &self.held {
-            // A privileged program may have escaped its cgroup.
+            // Also kill each process directly, because a privileged program may have left its cgroup.
             let _ = held.signal(libc::SIGKILL);
         }
         self.poll_processes();

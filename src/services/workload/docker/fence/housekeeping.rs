@@ -1,5 +1,5 @@
-//! Maintenance of the replicas' cgroups that the node performs, because no deadline depends on it. systemd owns the
-//! slices, so they are limited and removed through `systemctl`.
+//! Sets limits on the replicas' cgroups, and removes unused ones. The node does this instead of the keeper, because no
+//! deadline depends on it. Slices belong to systemd, so they are limited and removed through `systemctl`.
 
 use std::{
     fs,
@@ -38,7 +38,8 @@ pub(super) async fn supervise(replica: Arc<RunningReplica>) {
     replica.ended().await;
     drop(replica);
     sleep(ENGINE_WAIT).await;
-    // A persistent slice keeps the same limits under its next keeper, which may already be running.
+    // Keep the limits of a slice whose containers outlive the replica. The next keeper uses the same slice with the
+    // same limits, and may already be running.
     if let Some(slice) = limited
         && record.enclosure.lasting_home.is_none()
     {
@@ -80,7 +81,8 @@ fn engine_limits(group: &Cgroup, limits: Limits) -> bool {
         && (limits.tasks.is_none() || is_set("pids", "pids.max"))
 }
 
-/// Removes the empty cgroups of stopped replicas. A start that fails at a closed gate can recreate them.
+/// Removes the empty cgroups of stopped replicas. Such a cgroup can reappear later, because the runtime creates it
+/// before it finds that the gate is closed and fails the start.
 pub(super) async fn remove_left_over() {
     let Some(root) = cgroup::root() else { return };
     for slice in left_over(&root.join(PARENT_SLICE)) {
@@ -105,7 +107,7 @@ fn entries(directory: &Path) -> Vec<PathBuf> {
     fs::read_dir(directory).into_iter().flatten().flatten().map(|entry| entry.path()).collect()
 }
 
-/// Runs `systemctl` and logs any failure. A missing limit is also reported in the replica's status.
+/// Runs `systemctl` and logs any failure. If a limit could not be set, the replica's status also reports that.
 async fn systemctl(words: &[&str], properties: &[String]) {
     let mut command = Command::new("systemctl");
     // Unset `NOTIFY_SOCKET`, or systemctl would report its own exit to the node's service manager.

@@ -2,12 +2,14 @@
 //! keeper stops them by their deadline. Once the countdown has started, the keeper never waits for the engine, the node
 //! or the disk.
 //!
-//! 1. The keeper reads a `FenceSpec`, publishes its record, opens the gate, and reports that the replica is running.
-//! 2. The node starts each container, and asks the keeper to hold its first process.
-//! 3. To stop the replica, the keeper closes the gate and signals the containers. It reports the stop once all are
-//!    gone.
+//! 1. The keeper reads a `FenceSpec` and writes its record, through which a restarted node can find it. It then creates
+//!    the gate directory, which a container must mount in order to start, and reports that the replica is running.
+//! 2. The node starts each container, and registers the container's first process (PID 1) with the keeper.
+//! 3. To stop the replica, the keeper renames the gate directory ("closes the gate") so that no container can start,
+//!    and signals the containers. It reports the stop once all of them have exited.
 //!
-//! An *original* is a container that Postroad adopted instead of creating. It is already running, and has no gate.
+//! An *original* is a container that Postroad adopted instead of creating. It is already running, and does not mount
+//! the gate directory.
 
 use std::{env, io, path::Path, time::Duration};
 
@@ -84,13 +86,14 @@ enum Subject {
 /// A request from the node to the keeper.
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) enum Action {
-    /// Watch, signal and tie a container that was started behind the gate.
+    /// Register a container that the node has started. The keeper then watches it for an exit, signals it during a
+    /// stop, and traces it so that it cannot outlive the keeper.
     Hold(FirstProcess),
-    /// Record that all containers have been started and held.
+    /// Record that all containers have been started and registered.
     Started,
     /// Send a signal to the first process of a container.
     Signal { container: String, signal: ProcessSignal },
-    /// Untie an original and exit, leaving its containers running.
+    /// Stop supervising the adopted containers and exit, leaving them running.
     Detach,
     /// Like `Hold`, for a container of a project.
     HoldService(FirstProcess, StopRule),
@@ -134,7 +137,7 @@ pub(crate) async fn serve(order: &str, mut node: Node) -> io::Result<()> {
     Ok(())
 }
 
-/// Runs the replica's life cycle. On error, no gate is left behind and an original is unaffected.
+/// Runs the replica's life cycle. On error, the gate directory is removed and adopted containers are unaffected.
 async fn run_replica(spec: &FenceSpec, node: &mut Node, kill_timer: &mut KillTimer) -> Result<ReplicaEnd, StartError> {
     let signals = (signal(SignalKind::child())?, signal(SignalKind::terminate())?);
     let root = cgroup::root().ok_or_else(|| io::Error::other("cgroup v2 is not mounted"))?;
@@ -157,7 +160,8 @@ async fn run_replica(spec: &FenceSpec, node: &mut Node, kill_timer: &mut KillTim
                 let identity = format!("{} {}", env::current_dir()?.display(), held.lasting);
                 Enclosure::lasting(&spec.replica, &identity, *cgroup_driver, &root)
             };
-            // If the record cannot be read, clones replace the stopped originals.
+            // Look up the cgroups of adopted containers that have stopped. If their record cannot be read, they are not
+            // restarted, and new containers replace them.
             let earlier = Originals::in_directory(Path::new(".")).groups(&spec.replica.workload).unwrap_or_default();
             let gated = Containers::gated(enclosure, *limits, spec.is_tied);
             gated.into_project(originals, earlier, held.clone()).map_err(not_held)?
@@ -168,7 +172,8 @@ async fn run_replica(spec: &FenceSpec, node: &mut Node, kill_timer: &mut KillTim
         label: spec.label(),
         boot: boot(),
         keeper,
-        // Containers have no common first process and are found by their cgroups, so the keeper is a placeholder.
+        // Containers have no common first process, and are found by their cgroups instead. The keeper's own identity
+        // only fills this required field.
         first: keeper,
         containment: ContainmentKind::Cgroup,
         group: None,
@@ -185,7 +190,8 @@ async fn run_replica(spec: &FenceSpec, node: &mut Node, kill_timer: &mut KillTim
             Ok(Watch { countdown, containers, record, node, detach: None }.run(listener, signals).await)
         }
         Err(error) => {
-            // Originals that were already stopped keep their seals.
+            // Release the adopted containers only if they are running. Those that had already stopped must stay blocked
+            // from starting.
             if containers.is_running() {
                 leave_original(&record.label);
             }
@@ -196,7 +202,7 @@ async fn run_replica(spec: &FenceSpec, node: &mut Node, kill_timer: &mut KillTim
     end
 }
 
-/// Publishes the replica's record, and then opens its gate.
+/// Publishes the keeper's record, and only then creates the gate directory, which allows containers to start.
 fn start<'a>(
     spec: &FenceSpec,
     record: &KeeperRecord,
@@ -220,11 +226,14 @@ fn start<'a>(
     Ok((listener, Countdown::start(spec.deadline, node, kill_timer)?))
 }
 
-/// Releases an original that keeps running without this keeper, so that a later node process does not kill and seal it.
-/// Its replaced services are unsealed now, because the record that lists them is removed.
+/// Deletes the records of adopted containers that keep running without this keeper. A later node process would
+/// otherwise kill those containers and block them from starting.
+///
+/// Adopted containers that were already stopped and replaced are unblocked (unsealed) now, because the record that
+/// lists them is deleted too.
 fn leave_original(label: &ReplicaLabel) {
     withdraw(label);
-    // If this fails, the node forgets the original when it removes the seal itself.
+    // If this fails, the record remains until the node itself unseals the containers.
     let _ = Originals::in_directory(Path::new(".")).unseal(&label.policy);
 }
 
@@ -235,7 +244,7 @@ struct Watch<'a> {
     /// The record that was last reported to the node.
     record: KeeperRecord,
     node: &'a mut Node,
-    /// The ID of a detach request that is waiting for all containers to be untied.
+    /// The ID of a detach request that is waiting for the ptrace attachments of all containers to end.
     detach: Option<u64>,
 }
 
@@ -332,7 +341,8 @@ impl Watch<'_> {
         self.node.send_report(&Report::Answer(Answer::new(request, outcome)));
     }
 
-    /// Replies to a detach request once its outcome is known. The deadline stays in force until then.
+    /// Replies to a pending detach request once its outcome is known, and returns whether the keeper has detached.
+    /// Until then, the keeper still enforces the deadline.
     fn has_detached(&mut self) -> bool {
         let is_running = self.countdown.phase() == Phase::Running;
         let is_tied = self.containers.is_tied();

@@ -1,6 +1,8 @@
-//! Seals stopped originals so that they cannot start again. An original has no gate, because Postroad did not create
-//! it. Instead, its cgroups are recreated and frozen after it stops. runc refuses to start a container in a frozen
-//! cgroup, and crun blocks in it.
+//! Prevents adopted containers (originals) from starting again after they have stopped. Postroad did not create them,
+//! so they do not mount the gate directory that blocks its own containers.
+//!
+//! Instead, a stopped container is *sealed*: once the engine has removed its cgroup, the node recreates that cgroup and
+//! freezes it. runc refuses to start a container in a frozen cgroup, and crun blocks in it.
 
 use std::{
     fs::{self, File},
@@ -17,16 +19,17 @@ use crate::workload::{
     process::boot,
 };
 
-/// Records the cgroups of the originals that keepers have held, in one file per workload. The files survive a reboot.
+/// Records the cgroups of the adopted containers that a keeper has supervised, in one file per workload. The files
+/// survive a reboot.
 #[derive(Clone, Debug)]
 pub(super) struct Originals(PathBuf);
 
 #[derive(Default, Serialize, Deserialize)]
 struct Original {
     groups: Vec<PathBuf>,
-    /// The ID of the boot during which a keeper held the original.
+    /// The boot ID at the time when a keeper supervised the containers.
     boot: String,
-    /// Whether all of its containers have been sealed since then.
+    /// Whether all of the containers have been sealed since then.
     was_sealed: bool,
 }
 
@@ -77,7 +80,7 @@ impl Originals {
         }
     }
 
-    /// Reads a workload's record. A workload without an original gets an empty record.
+    /// Reads a workload's record. The record is empty if the workload has no adopted containers.
     fn read(&self, workload: &Name) -> Result<Original, SealError> {
         let path = self.0.join(workload.as_str());
         match fs::read_to_string(&path) {
@@ -87,7 +90,7 @@ impl Originals {
         }
     }
 
-    /// Seals all containers of a workload's original. If one fails, the others are still sealed.
+    /// Seals all of a workload's adopted containers. If one cannot be sealed, the others still are.
     pub(super) fn seal(&self, workload: &Name) -> Result<(), SealError> {
         let original = self.read(workload)?;
         let outcomes: Vec<io::Result<()>> = original.cgroups().map(|group| seal(&group)).collect();
@@ -105,7 +108,7 @@ impl Originals {
         seal(&group).map_err(SealError::Seal)
     }
 
-    /// Allows one container to start again. A keeper must be holding its cgroup.
+    /// Allows one container to start again. A keeper must be supervising the container's cgroup.
     pub(super) fn unseal_container(&self, workload: &Name, container: &str) -> Result<(), SealError> {
         let original = self.read(workload)?;
         for group in original.cgroups().filter(|group| group.path().to_string_lossy().contains(container)) {
@@ -125,8 +128,11 @@ impl Originals {
         entries.filter_map(|entry| entry.file_name().to_str()?.parse().ok()).collect()
     }
 
-    /// Recreates the seals that a reboot removed. Originals from the current boot are skipped, because only the engine
-    /// knows when it is done with them: systemd removes an empty scope before the runtime has cleaned up.
+    /// Recreates the frozen cgroups that a reboot removed.
+    ///
+    /// Records from the current boot are skipped. For those, a missing cgroup does not prove that it is safe to seal,
+    /// because systemd removes an empty scope before the runtime has cleaned up. Only the engine knows when that
+    /// cleanup has finished.
     pub(super) fn renew_seals(&self) {
         for workload in self.workloads() {
             if self.read(&workload).is_ok_and(|original| original.boot != boot())
@@ -144,7 +150,8 @@ impl Originals {
             if group.is_empty() {
                 fs::remove_dir(group.path()).map_err(SealError::Unseal)?;
             } else if original.was_sealed || cgroup::is_hybrid() {
-                // A start is blocked in the seal and may now continue. In any other case, a user paused the container.
+                // The frozen cgroup contains a process, which is a container start that the seal has blocked. Let it
+                // continue. If neither condition above is true, a user paused the container, so it stays frozen.
                 group.freeze(false).map_err(SealError::Unseal)?;
             }
         }
@@ -156,7 +163,8 @@ fn seal(group: &Cgroup) -> io::Result<()> {
     if !group.path().exists() {
         Cgroup::make(group.path())?.freeze(true)?;
         if !group.is_empty() {
-            // A start raced with the seal, and would hang forever if the cgroup stayed frozen.
+            // A container start entered the cgroup just before it was frozen. Thaw the cgroup, or that start would hang
+            // forever.
             group.freeze(false)?;
         }
     }
@@ -165,8 +173,8 @@ fn seal(group: &Cgroup) -> io::Result<()> {
     } else if group.is_frozen() {
         Ok(())
     } else {
-        // Sealing now would either be undone when the engine removes the cgroup, or leave a container that the engine
-        // cannot clean up.
+        // This is still the cgroup that the container ran in. If it were frozen now, the engine would either remove it,
+        // which undoes the seal, or be unable to clean up the container.
         Err(io::Error::other("the engine has not removed its cgroup yet"))
     }
 }

@@ -1,6 +1,6 @@
-//! Ties a container to its keeper. The keeper traces the container's first process with `PTRACE_O_EXITKILL`, so the
-//! kernel kills that process if the keeper dies. The cost is that the process stops at each signal until the keeper
-//! forwards it.
+//! Makes the kernel kill a container if its keeper dies. The keeper attaches to the container's first process (PID 1)
+//! with ptrace and sets `PTRACE_O_EXITKILL`. This attachment is called a *tie*. The cost is that the process stops at
+//! each signal until the keeper forwards that signal.
 //!
 //! A tracee belongs to a single thread, so all calls must come from the keeper's main thread.
 
@@ -53,14 +53,16 @@ impl Tie {
         Ok(tie)
     }
 
-    /// Interrupts the process, because [`Self::resume_if_stopped`] can untie it only while it is stopped.
+    /// Starts to detach from the process. This interrupts the process, because [`Self::resume_if_stopped`] can detach
+    /// only while it is stopped.
     pub(super) fn release(&mut self) {
         self.is_releasing = true;
-        // If the process has already exited, the tie ends anyway.
+        // Ignore errors. If the process has already exited, the attachment ends anyway.
         let _ = self.request(Ptrace::Interrupt, 0);
     }
 
-    /// Resumes the process if it is stopped and waiting for the keeper, which gets SIGCHLD at each stop. Never blocks.
+    /// Resumes the process if it is in a ptrace stop. The keeper gets SIGCHLD at each such stop. Returns how the
+    /// attachment ended, if it has. Never blocks.
     pub(super) fn resume_if_stopped(&self) -> Option<TieEnd> {
         let status = match waitpid(Some(self.pid), WaitOptions::NOHANG) {
             Ok(Some((_, status))) => status,
@@ -77,7 +79,7 @@ impl Tie {
             return self.request(Ptrace::Detach, pending).is_ok().then_some(TieEnd::Released);
         }
         // While the first process of a PID namespace is traced, the kernel does not let a crash terminate it. The
-        // process would repeat the same fault forever.
+        // process would repeat the same fault forever, so detach and let the next fault terminate it.
         if FAULTS.contains(&pending) && self.is_crash(pending) {
             return self.request(Ptrace::Detach, pending).is_ok().then_some(TieEnd::Lost);
         }

@@ -33,14 +33,14 @@ const FROM_DOCKER_HUB: &str = "containerd.io/distribution.source.docker.io";
 pub(super) struct Archive {
     pub(super) manifest: Manifest,
     pub(super) is_from_docker_hub: bool,
-    /// The offset of each file in the spool.
+    /// The offset of each file in the spool, which is the temporary file that stores their contents.
     files: BTreeMap<Digest, (Blob, u64)>,
     spool: Option<File>,
 }
 
 impl Archive {
-    /// Reads an archive, or returns `None` if part of the image is missing. Without a spool, only digests and sizes are
-    /// kept.
+    /// Reads an archive, or returns `None` if part of the image is missing. The files' contents are written to `spool`.
+    /// Without it, only their digests and sizes are kept.
     pub(super) fn read(tar: impl Read, spool: Option<File>) -> io::Result<Option<Self>> {
         Self::read_into(tar, Contents { spool, ..Contents::default() })
     }
@@ -71,7 +71,8 @@ impl Archive {
     }
 }
 
-/// The files that have been read so far. The index that identifies them may be the last file in the archive.
+/// The files that have been read so far. Every file is recorded, because the index that says what each one is may come
+/// last in the archive.
 #[derive(Default)]
 struct Contents {
     files: BTreeMap<Digest, (Blob, u64)>,
@@ -153,7 +154,7 @@ impl Contents {
             if let Some(blob) = self.files.get(&digest).map(|(blob, _)| blob).or_else(packed) {
                 return Some(*blob);
             }
-            // A layer that occurs twice is stored once.
+            // A layer that the image uses twice is stored only once, so look for its size under each of its paths.
             let mut places = (0..digests.len()).filter(|place| digests[*place] == *named);
             let size = *places.find_map(|place| self.unhashed.get(path(place)?))?;
             Some(Blob { digest, size, is_zstd: false })

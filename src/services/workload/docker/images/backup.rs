@@ -25,8 +25,8 @@ impl Images {
         Ok(self.0.store.find(&local_name(image)).await?.is_some())
     }
 
-    /// Gives the engine an image from a file, unless it has that. The file is trusted as little as a push, and takes
-    /// the same way.
+    /// Loads an image from a file into the engine, unless the engine already has it. The file is untrusted, so it goes
+    /// through the same transfer protocol and checks as an image that the CLI pushes.
     pub(crate) async fn import(&self, image: &PinnedImage, file: File) -> Result<(), EngineError> {
         let tag = local_name(image);
         let _turn = self.lock_name(&tag).await;
@@ -35,7 +35,8 @@ impl Images {
         }
         let archive = self.0.spools.spool_file(file).await?;
         let (near, far) = duplex(CHUNK_BYTES);
-        // The receiver reports whatever goes wrong, and its end closes the stream.
+        // Ignore the sender's errors, because the receiver reports any failure. When the receiver finishes, it closes
+        // the stream, which ends this task.
         tokio::spawn(async move {
             let mut sender = Sender(Box::new(far));
             if sender.read_request().await.is_ok() {

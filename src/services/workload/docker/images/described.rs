@@ -1,8 +1,8 @@
 //! Reads the container settings of an image, such as its volumes and its user.
 //!
-//! The containerd store skips a layer that it has already unpacked from a differently compressed blob. It can run such
-//! an incomplete image, but Docker 28 reports no settings for it. The settings are then read from a probe container
-//! that is never started.
+//! When the containerd store pulls an image, it skips a layer that it has already unpacked from a differently
+//! compressed blob. The image is then incomplete. It can still run, but Docker 28 reports no settings for it. In that
+//! case the settings are read from a temporary probe container, which is created from the image and never started.
 
 use postroad_actors::ports::engine::{EngineError, EngineErrorKind};
 use serde_json::{Value, json};
@@ -16,7 +16,7 @@ use crate::workload::docker::{
 /// The probe container's name. It is fixed, so that each probe removes any container that a killed node left behind.
 const PROBE: &str = "postroad-image-probe";
 
-/// Held while the probe container exists.
+/// Locked while the probe container exists.
 static PROBE_TURN: Mutex<()> = Mutex::const_new(());
 
 /// Inspects an image, or returns `None` if the engine does not have it. The result always includes `Config`.
@@ -54,8 +54,8 @@ async fn probe(client: &Client, id: &str) -> Result<Value, EngineError> {
     Ok(Value::Object(config))
 }
 
-/// Removes the probe with its volumes. This is safe because they can only be volumes that the engine just created for
-/// the image.
+/// Removes the probe container and its volumes. This cannot delete data, because its only volumes are the anonymous
+/// ones that the engine just created for it.
 async fn remove_probe(client: &Client) -> Result<(), EngineError> {
     match client.delete(&format!("/containers/{PROBE}?v=1")).await {
         Err(error) if error.kind != EngineErrorKind::Missing => Err(error),

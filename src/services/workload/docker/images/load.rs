@@ -20,8 +20,8 @@ const BLOCK_BYTES: usize = 512;
 pub(super) struct Load<'a> {
     kind: StoreKind,
     manifest: &'a Manifest,
-    /// A random prefix for each blob's file name. containerd addresses blobs by content, but it resumes an unfinished
-    /// file with the same name, which may contain bad data from a failed transfer.
+    /// A random prefix for each blob's file name. containerd addresses finished blobs by content, but it resumes an
+    /// unfinished import by file name. Without the prefix, it could resume from the bad data of a failed transfer.
     random: String,
     /// The blobs to include in the archive, without duplicates.
     pub(super) blobs: Vec<Blob>,
@@ -35,9 +35,11 @@ impl<'a> Load<'a> {
     pub(super) fn plan(kind: StoreKind, manifest: &'a Manifest, unpacked: usize, stored: &BTreeSet<Digest>) -> Self {
         let new_layers = manifest.layers.get(unpacked..).unwrap_or_default();
         let layers: Vec<Blob> = match kind {
-            // This store does not open a layer's file if it already has that layer on top of the same parent layers.
+            // Omit the unpacked layers. This store does not open a layer's file if it already has that layer on top of
+            // the same parent layers.
             StoreKind::Classic => new_layers.to_vec(),
-            // This store can run any layer that it has unpacked, but can export it only if it has this exact blob.
+            // Omit only the blobs that this store already has. It can run any layer that it has unpacked, but can
+            // export a layer only if it has this exact blob.
             StoreKind::Containerd => {
                 manifest.layers.iter().filter(|layer| !stored.contains(&layer.digest)).copied().collect()
             }
@@ -55,7 +57,8 @@ impl<'a> Load<'a> {
         Self { kind, manifest, random: HEXLOWER.encode(&random), blobs, required_bytes }
     }
 
-    /// Returns the image's temporary name, used until the node accepts it. No pinned image's name contains two slashes.
+    /// Returns the name that the image has until the node has verified it. The name contains two slashes, so it cannot
+    /// collide with the name of a pinned image.
     pub(super) fn name(&self) -> Reference {
         let name = format!("{OWN_REGISTRY}/arriving/image:{}", self.random);
         Reference::parse(&name).expect("hexadecimal digits make a valid tag")

@@ -143,7 +143,8 @@ pub fn export(reference: &str, platforms: &[&str]) -> Result<Option<Exported>, F
         let reason = if error.kind() == io::ErrorKind::StorageFull { error.kind().into() } else { error };
         failed(&format!("could not export {name} on this machine: {reason}")).hint(hint)
     })?;
-    // Only the containerd store keeps multiple platforms under one name, and supports this option.
+    // If the image is for another platform, try to export the requested one. Only the containerd store keeps multiple
+    // platforms under one name and supports this option.
     if let Some(requested) = platforms.first()
         && !platforms.contains(&platform.as_str())
         && let Ok(other) = save(&[&format!("--platform={requested}"), id])
@@ -166,7 +167,8 @@ fn save(words: &[&str]) -> io::Result<(Archive, String)> {
     let mut child = docker(&["image", "save"]).args(words).stdout(Stdio::piped()).stderr(Stdio::null()).spawn()?;
     let tar = child.stdout.take().map(|tar| BufReader::with_capacity(CHUNK_BYTES, tar));
     let read = tar.map(|tar| Archive::read(tar, Some(spool))).transpose();
-    // Ignore the exit status, because the reader leaves the trailing padding unread. The digests verify the content.
+    // Ignore the exit status. The export may fail merely because the reader leaves the trailing padding unread, and the
+    // digests verify the content anyway.
     child.wait()?;
     let archive = read?.flatten().ok_or_else(|| io::Error::other("the engine exported an incomplete image"))?;
     let blob = archive.manifest.config;

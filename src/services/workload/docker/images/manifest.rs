@@ -1,5 +1,6 @@
-//! The generated manifest whose digest pins an image. It lists the image's configuration and its uncompressed layers.
-//! Unlike an image ID, it is therefore the same on every engine and in both of Docker's image stores.
+//! The manifest that Postroad generates for an image. Its digest is what identifies a pinned image. It lists the
+//! image's configuration and its uncompressed layers, so unlike an image ID, the digest is the same on every engine and
+//! in both of Docker's image stores.
 
 use std::fmt;
 
@@ -77,7 +78,8 @@ impl TryFrom<String> for Digest {
 pub(super) struct Blob {
     pub(super) digest: Digest,
     pub(super) size: u64,
-    /// Postroad cannot decompress zstd, so such a layer is transferred as the engine stored it.
+    /// Whether the blob is compressed with zstd. Postroad cannot decompress zstd, so such a layer is transferred as the
+    /// engine stored it.
     pub(super) is_zstd: bool,
 }
 
@@ -87,7 +89,7 @@ pub(super) struct Manifest {
     pub(super) layers: Vec<Blob>,
 }
 
-/// Pinned digests depend on the order of these fields.
+/// The JSON form of a manifest. Do not reorder the fields, because that would change the digests of pinned images.
 #[derive(Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 struct Document<'a> {

@@ -76,7 +76,8 @@ impl Images {
         };
         let image = &untagged.image;
         let content = self.content(&untagged.image).await;
-        // Only a pull can produce an image that the engine cannot export.
+        // An image that the engine cannot export is incomplete. Only a pull produces such an image, so it must have
+        // come from a registry.
         let is_incomplete = content.as_ref().is_err_and(|error| !error.is_transient());
         let is_from_docker_hub = content.as_ref().is_ok_and(|content| content.is_from_docker_hub);
         let was_pulled = untagged.source_name.is_some() || is_incomplete || is_from_docker_hub;
@@ -101,7 +102,7 @@ impl Images {
         Ok(pinned)
     }
 
-    /// Returns the upstream's digest if its registry currently has it.
+    /// Asks the registry whether it currently has the image `upstream` (`NAME@DIGEST`), and returns the digest if so.
     async fn confirmed(&self, upstream: Option<&str>) -> Option<Digest> {
         let upstream = Reference::parse(upstream?)?;
         let requested = self.platforms(&upstream).await;
@@ -134,13 +135,14 @@ pub(super) fn engine_name(reference: &str) -> Result<String, EngineError> {
     })
 }
 
-/// Returns the `NAME@DIGEST` under which the image's registry has it.
+/// Returns the `NAME@DIGEST` by which the image can be pulled, or `None` if it does not seem to be in a registry.
 pub(super) fn upstream(name: &Reference, image: &LocalImage, was_pulled: bool, is_podman: bool) -> Option<String> {
     let in_repository = |known: &&Reference| known.repository() == name.repository();
     let digests: Vec<_> = image.digests.iter().filter(in_repository).filter_map(|known| known.digest).collect();
     let digest = name.digest.filter(|named| digests.contains(named)).or(digests.first().copied())?;
-    // Podman and the containerd store also assign a digest to a locally built image. Asking Docker Hub for such an
-    // image would only leak its name. In the containerd store, that digest equals the image's ID.
+    // A digest does not prove that the image is in a registry, because Podman and the containerd store also assign one
+    // to a locally built image. In the containerd store, that digest equals the image's ID. Asking Docker Hub for such
+    // an image would achieve nothing except leak its name.
     let may_be_built_here = !was_pulled && name.digest.is_none() && (is_podman || image.id == digest.to_string());
     let is_nowhere =
         name.registry == OWN_REGISTRY || may_be_built_here && [DOCKER_HUB, "localhost"].contains(&&*name.registry);

@@ -101,9 +101,9 @@ impl Images {
         Ok(if content.is_some() { SERVABLE } else { RUN_ONLY })
     }
 
-    /// Verifies the image's actual content. The engine skips layers that it already has, regardless of what the
-    /// manifest lists. An unverified claim must not get into the records, from which other workloads get their image
-    /// digests.
+    /// Verifies that the loaded image has the digest that the sender claimed. The claim could be false even after a
+    /// successful load, because the engine skips layers that it already has, regardless of what the manifest lists. A
+    /// false digest must not be recorded, because other workloads take their image digests from those records.
     async fn checked_content(&self, image: &LocalImage, claimed: Digest) -> Result<Content, EngineError> {
         let content = self.content(image).await?;
         if content.digest != claimed {
@@ -169,7 +169,7 @@ pub(super) async fn send(
                 break;
             }
         }
-        // A host that stopped reading may still send the reason.
+        // Keep waiting even if the upload failed, because a host that stopped reading may still send the reason.
         pending().await
     };
     let down = async {

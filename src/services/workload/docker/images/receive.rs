@@ -24,7 +24,8 @@ use super::{
     transfer::Receiver,
 };
 
-/// The smallest layer that is worth spooling a local image for. A smaller layer is faster to get from the sender.
+/// The smallest layer that is worth extracting from a local image, which requires exporting that entire image. A
+/// smaller layer is faster to get from the sender.
 const REUSED_BYTES_MIN: u64 = 1 << 20;
 
 /// How long the engine may leave a chunk of the archive unread.
@@ -84,8 +85,8 @@ pub(super) async fn receive(
         return Err(ReceiveError::ZstdUnsupported);
     }
     let is_containerd = destination.kind == StoreKind::Containerd;
-    // The other stores identify an image by its configuration digest. Reuse such an image only if no layer is
-    // compressed, because the caller could not otherwise verify its layers.
+    // In the other stores, an image's ID is its configuration digest, so look for an existing image with that ID. Reuse
+    // it only if no layer is compressed, because the caller could not otherwise verify its layers.
     let existing =
         if is_containerd || has_zstd { None } else { store.find(&manifest.config.digest.to_string()).await? };
     let untagged = if let Some(image) = existing {
@@ -144,7 +145,7 @@ struct ArchiveWriter<'a> {
     receiver: &'a mut Receiver,
     spools: &'a Spools,
     destination: &'a Destination,
-    /// Local images that have some of the layers and have not been spooled yet.
+    /// Local images that have some of the layers and have not been exported to a temporary file yet.
     holders: Vec<LocalImage>,
     spooled: Vec<Arc<Archive>>,
     engine: mpsc::Sender<Bytes>,

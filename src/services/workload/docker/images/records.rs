@@ -13,7 +13,7 @@ use tokio::task::spawn_blocking;
 
 use super::manifest::Digest;
 
-/// How long to keep a pinned image that no workload references yet. The command that pinned it may still be pinning
+/// How long to keep a pinned image before a workload references it. The command that pinned it may still be pinning
 /// other images, or waiting for the operator's confirmation.
 const UNCLAIMED_TIME: Duration = Duration::from_hours(1);
 
@@ -23,9 +23,11 @@ pub(super) struct Record {
     pub(super) id: String,
     /// Whether this node brought the image into the engine. If not, the image is kept when its tag is removed.
     pub(super) is_ours: bool,
-    /// Cached when the image is pinned or received here, so that pinning it again does not have to read it.
+    /// The image's digest and size. They are cached when the image is pinned or received here, so that pinning it again
+    /// does not require another export.
     pub(super) content: Option<Content>,
-    /// The layers that this node loaded into the containerd store with the image. No API lists a store's blobs.
+    /// The layers that this node loaded into the containerd store with the image. They are recorded because the engine
+    /// has no API that lists the store's blobs.
     #[serde(default)]
     pub(super) blobs: Vec<Digest>,
     /// When the image was pinned here. This is cleared once a cleanup sees that a workload references the image.
@@ -65,7 +67,7 @@ impl Records {
     pub(super) fn unused(&mut self, named: &BTreeSet<String>, now: SystemTime) -> Vec<(String, Record)> {
         let mut unused = Vec::new();
         for (tag, record) in &mut self.by_tag {
-            // The clock may have been set back.
+            // Use the absolute difference, because `since` is in the future if the clock was set back.
             let age = |since: SystemTime| now.duration_since(since).unwrap_or_else(|ahead| ahead.duration());
             if named.contains(tag) {
                 record.unclaimed_since = None;

@@ -1,5 +1,6 @@
-//! Exports images from the engine, which can only export an entire image as one archive. A spool is an unlinked
-//! temporary file, so its disk space is freed when the last user closes it, even if the node is killed.
+//! Exports images from the engine, which can only export an entire image as one archive. To serve individual layers,
+//! the node stores the archive's files in a *spool*. That is an unlinked temporary file, so its disk space is freed
+//! when the last user closes it, even if the node is killed.
 
 use std::{
     cmp::Reverse,
@@ -27,7 +28,8 @@ use super::{
     store::{LocalImage, Store},
 };
 
-/// How long a new spool is kept without readers. A workload's hosts request an image at about the same time.
+/// How long a new spool is kept even if nothing reads it. All hosts of a workload request an image at about the same
+/// time, so they can share one export.
 const LINGER: Duration = Duration::from_mins(1);
 
 /// How many chunks of an archive may be queued for the reader thread.

@@ -37,7 +37,7 @@ pub(super) struct LocalImage {
     pub(super) tags: Vec<String>,
     /// The image's names of the form `NAME@DIGEST`.
     pub(super) digests: Vec<Reference>,
-    /// Docker 28 does not report the platform of an image that a pull left incomplete.
+    /// The image's platform. Docker 28 does not report it for an image that a pull left incomplete.
     pub(super) platform: Option<String>,
     /// The digests of the uncompressed layers.
     pub(super) layers: Vec<Digest>,
@@ -138,7 +138,7 @@ impl Store {
         let chunks = poll_fn(move |context| archive.poll_recv(context).map(|next| next.map(Ok::<_, Infallible>)));
         let upload = self.client.upload("/images/load?quiet=1", Body::from_stream(chunks));
         let loaded = self.read_reports(upload).await;
-        // The containerd store keeps an image that it could not unpack.
+        // Clean up after a failed load, because the containerd store keeps an image that it could not unpack.
         if loaded.as_ref().is_err_and(|error| !error.is_transient())
             && let Err(error) = self.remove(&name.to_string()).await
         {
@@ -152,7 +152,8 @@ impl Store {
         self.client.stream(Request::get(format!("/images/{}/get", escaped(id))).timeout(WORK_PAUSE_MAX)).await
     }
 
-    /// Reads a stream of progress reports to the end. A failure after the first report still has HTTP status 200.
+    /// Reads a stream of progress reports to the end, and checks each for an error. The HTTP status is not enough,
+    /// because it is 200 even if the operation fails after the first report.
     async fn read_reports(
         &self,
         response: impl Future<Output = Result<Stream, EngineError>>,
@@ -173,8 +174,8 @@ impl Store {
     }
 }
 
-/// Hashes a fixed, normalized set of settings, because engines differ in which settings they report and how they encode
-/// empty values.
+/// Computes an image's fingerprint from its layers and settings. It uses a fixed, normalized set of settings, because
+/// engines differ in which settings they report and how they encode empty values.
 fn fingerprint(image: &Value) -> String {
     const SETTINGS: [&str; 9] =
         ["Cmd", "Entrypoint", "Env", "ExposedPorts", "Labels", "StopSignal", "User", "Volumes", "WorkingDir"];
@@ -184,7 +185,7 @@ fn fingerprint(image: &Value) -> String {
         Value::String(text) if !text.is_empty() => json!(text),
         _ => Value::Null,
     });
-    // An incomplete image reports only its ID.
+    // For an incomplete image, the engine reports only the ID, so use that in place of the layers.
     let layers = image["RootFS"].get("Layers").unwrap_or(&image["Id"]);
     Digest::from_content(json!([image["Architecture"], layers, set]).to_string().as_bytes()).hex()
 }

@@ -1,5 +1,5 @@
-//! Adds and removes this node's image tags. Any other name that the node causes an image to get is removed immediately,
-//! so all remaining names belong to the operator.
+//! Adds and removes this node's image tags. A pull or a load also gives an image another name, which the node removes
+//! immediately. Any name other than the node's tags therefore belongs to the operator.
 
 use std::{collections::BTreeSet, path::PathBuf, time::SystemTime};
 
@@ -84,7 +84,8 @@ impl Tags {
     ) -> Result<(), EngineError> {
         let image = &untagged.image;
         let mut records = self.records.lock().await;
-        // Ignore a record whose tag is gone, because the operator may have removed the image and loaded it again.
+        // An earlier record shows that this node fetched the image only if the image still has that record's tag. If
+        // the tag is gone, the operator may have removed the image and loaded it again.
         let was_ours =
             |tag: &String| records.by_tag.get(tag).is_some_and(|known| known.is_ours && known.id == image.id);
         let is_ours = untagged.is_new || image.tags.iter().any(was_ours);
@@ -104,7 +105,8 @@ impl Tags {
 
     /// Removes the name under which an image was pulled or loaded.
     async fn remove_first_name(&self, name: &Reference, id: &str, is_ours: bool) {
-        // A normal tag removal would also remove the digest references of the operator's image.
+        // If the image belongs to the operator, remove only this tag. A normal removal would also delete the image's
+        // `NAME@DIGEST` references.
         let removed = if name.digest.is_none() && !is_ours {
             self.store.untag(&name.to_string(), id).await
         } else {

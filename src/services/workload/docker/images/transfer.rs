@@ -31,11 +31,11 @@ const REFUSAL_BYTES_MAX: u64 = 1_000;
 /// The timeout for one chunk. It implies a minimum rate of 35 kbit/s, and is long enough to survive a relay failure.
 const CHUNK_TIMEOUT: Duration = Duration::from_mins(1);
 
-/// The time that the sender gets to spool an image, in addition to the time implied by [`SPOOLED_BYTES_PER_SECOND`]. It
-/// may be busy spooling another image.
+/// The base timeout for the sender to export an image to a temporary file, which allows for another export that may be
+/// in progress. The time implied by [`SPOOLED_BYTES_PER_SECOND`] is added to it.
 const SPOOL_TIMEOUT: Duration = Duration::from_mins(2);
 
-/// A conservative spooling rate for a busy host with a slow disk.
+/// A conservative export rate for a busy host with a slow disk.
 const SPOOLED_BYTES_PER_SECOND: u64 = 2 << 20;
 
 /// How long the sender waits for the receiver, whose engine may be unpacking a large layer.

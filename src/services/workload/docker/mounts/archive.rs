@@ -24,7 +24,8 @@ pub(super) const ROOT: &str = "root";
 /// size.
 pub(super) const FILL_BYTES_MAX: u64 = 1 << 30;
 
-/// The overhead that each entry counts toward a size limit, so that the limit also covers many empty files.
+/// The number of bytes that each entry is charged in addition to its content, so that a size limit also bounds the
+/// number of empty files.
 const ENTRY_BYTES: u64 = 1_024;
 
 /// Limits on the number and size of the files that are compared in a mount. Configuration files are few and small, and
@@ -143,7 +144,7 @@ pub(super) fn unpack(input: impl Read, directory: &Path, keeps_times: bool) -> i
     }
     // Read to the end, because the checksum of a compressed archive comes last.
     io::copy(&mut archive.into_inner(), &mut io::sink())?;
-    // The engine would follow the symlink and mount whatever it points to on the host.
+    // Reject a root that is a symlink, because the engine would follow it and mount whatever it points to on the host.
     if fs::symlink_metadata(directory.join(ROOT))?.is_symlink() {
         return Err(io::Error::other("the archive's root is a symbolic link"));
     }
@@ -190,7 +191,7 @@ pub(super) fn small_files(root: &Path) -> Option<BTreeMap<String, String>> {
 }
 
 /// Returns a single digest of the names and contents of the files at `root`, if they are small. An empty directory has
-/// no fingerprint, because it is meant for a program's data.
+/// no fingerprint, because it is presumably meant for a program's data and not for deployed files.
 #[doc(hidden)]
 pub fn fingerprint(root: &Path) -> Option<String> {
     let files = small_files(root).filter(|files| !files.is_empty())?;

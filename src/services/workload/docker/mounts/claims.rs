@@ -1,4 +1,5 @@
-//! Persists the workloads' claims on this host's volumes, because a later snapshot may no longer list them.
+//! Stores on disk which volumes this host's workloads need (their *claims*). A later cluster snapshot may no longer
+//! list a volume that still has to be protected from pruning.
 
 use std::{
     fs::{self, File},
@@ -17,8 +18,8 @@ pub(crate) struct StoredClaims {
 }
 
 impl StoredClaims {
-    /// Loads the claims. If the file is unreadable, the host forgets earlier claims but still protects the volumes in
-    /// its snapshot.
+    /// Loads the claims. If the file is unreadable, the host forgets earlier claims but still protects the volumes that
+    /// the current cluster snapshot lists.
     pub(crate) fn open(file: PathBuf) -> Self {
         let claims = read(&file).unwrap_or_else(|error| {
             if error.kind() != io::ErrorKind::NotFound {
@@ -43,7 +44,8 @@ impl StoredClaims {
         let claims = Arc::new(claims);
         *lock(&self.latest) = Arc::clone(&claims);
 
-        // Protect the volumes even if the write fails, because a full disk is a common reason to prune.
+        // The new claims take effect even if the write fails. It may fail because the disk is full, which is exactly
+        // when an operator is likely to prune volumes.
         let file = self.file.clone();
         let written = spawn_blocking(move || write(&file, &claims)).await.map_err(io::Error::other);
         if let Err(error) = written.flatten() {

@@ -108,7 +108,8 @@ pub(crate) fn existing_mounts(container: &Value, service: &str) -> Vec<Mount> {
         let requested = requested.find(|requested| cleaned_path(text(&requested["Target"])) == target);
         let options = requested.map_or(&Value::Null, |requested| &requested["VolumeOptions"]);
         let is_own = |propagation: &&str| origin == MountOrigin::Bind && *propagation != "rprivate";
-        // The engine labels every volume automatically, so the option only matters for bind mounts.
+        // The `z` and `Z` options only matter for bind mounts, because the engine sets the SELinux label of every
+        // volume automatically.
         let is_label = |mode: &&str| origin == MountOrigin::Bind && ["z", "Z"].contains(mode);
         Some(Mount {
             service: service.to_owned(),

@@ -1,9 +1,9 @@
 //! Protects the volumes of this host's workloads from pruning.
 //!
-//! A prune removes stopped containers, and then the volumes that no container references. One container, the *holder*,
-//! therefore references all claimed volumes, and is set up so that its engine does not prune it. A container's mounts
-//! cannot change, so a different set of volumes needs a new holder. The old holder is removed only after the new one is
-//! in place.
+//! A prune removes stopped containers, and then all volumes that are not referenced by a container. The node therefore
+//! keeps one placeholder container, the *holder*, which references every volume that a workload needs and is set up so
+//! that the engine does not prune it. A container's mounts cannot change, so a different set of volumes needs a new
+//! holder. The old holder is removed only after the new one is in place.
 //!
 //! - `request`: builds the holder for Docker and for Podman
 
@@ -78,7 +78,8 @@ impl Holders<'_> {
             started = self.client.post(&format!("/containers/{name}/start"), &Value::Null).await.map(drop);
         }
         for other in &others {
-            // If the new holder failed to start, it may only replace holders that are not running either.
+            // If the new holder failed to start, keep any old holder that is running, because that still protects its
+            // volumes.
             if started.is_ok() || !other.is_running() {
                 self.remove(other).await?;
             }
@@ -94,7 +95,8 @@ impl Holders<'_> {
         for holder in &holders {
             self.remove(holder).await?;
         }
-        // This is safe on Docker, which responds as Podman does for a missing pod.
+        // Also remove the pod that Podman needs. Docker has no such endpoint, but its response is the same as Podman's
+        // for a missing pod, so the call is harmless there.
         self.delete(&format!("/libpod/pods/{}", self.pod())).await
     }
 
@@ -176,11 +178,12 @@ fn choose(listed: &[Value], claims: &VolumeClaims, is_podman: bool) -> BTreeSet<
     for volume in listed {
         let name = text(&volume["Name"]);
         let is_held = match Volume::from_inspection(volume) {
-            // A single volume whose directory was deleted would keep the holder from starting, leaving all others
-            // unprotected.
+            // Skip a volume whose directory was deleted. It would keep the holder from starting, which would leave all
+            // other volumes unprotected.
             Volume::Kept(directory) if claims.names(name) => directory.try_exists().unwrap_or(true),
             Volume::Kept(directory) => claims.remembers(name) && has_files(&directory),
-            // Docker does not prune these volumes, and a running holder would depend on their mounts.
+            // Skip these volumes on Docker. It does not prune them, and its holder has to run, so the holder would
+            // depend on their storage being available.
             Volume::Bound(_) | Volume::Elsewhere(_) => is_podman && claims.names(name),
             Volume::Missing => false,
         };

@@ -1,8 +1,9 @@
-//! Deploys updated files to a host's copy of a relative bind mount, which containers may also write to.
+//! Deploys updated files to a relative bind mount, such as `./conf`. The host has its own copy of those files, which
+//! containers may also write to.
 //!
-//! An extended attribute on the copy holds the fingerprint of the last deployed files, and moves with the data. A copy
-//! is overwritten without confirmation only if it still has exactly those files, so an update never mixes files into
-//! live data.
+//! An extended attribute on the copy stores the fingerprint of the last deployed files, and moves with the data to
+//! other hosts. A copy is overwritten without confirmation only if its content still matches that fingerprint, so an
+//! update never mixes files into live data.
 //!
 //! The host keeps the files of each update, and those from before the first update, so that a rollback can restore
 //! them.
@@ -41,8 +42,8 @@ const FIRST: &str = "first";
 /// keeps.
 const VERSIONS_MAX: usize = 20;
 
-/// Stores the fingerprint on files that are about to become a new copy. Without xattr support, an update asks for
-/// confirmation.
+/// Stores the fingerprint on files that are about to become a new copy. Errors are ignored: if the file system has no
+/// extended attributes, the next update merely asks for confirmation.
 pub(super) fn mark_first(draft: &Path) {
     if let Some(fingerprint) = archive::fingerprint(draft) {
         let _ = setxattr(draft, PLACED, fingerprint.as_bytes(), XattrFlags::empty());
@@ -90,8 +91,9 @@ pub(super) fn deploy(lasting: &PersistentDirectory, path: &Path, packed: &[u8], 
     })
 }
 
-/// Restores an unmodified copy to the update with the fingerprint `desired`, or to its state before any update if
-/// `desired` is `None`. If this host did not deploy those files itself, the copy is left unchanged.
+/// Switches a copy back to the files of the update with the fingerprint `desired`, or to its state before any update if
+/// `desired` is `None`. The copy is left unchanged if it has been modified, or if this host has no saved version of
+/// those files because another host deployed them.
 pub(crate) fn follow(lasting: &PersistentDirectory, path: &Path, desired: Option<&str>) -> io::Result<()> {
     let Some(copy) = inspect(lasting, path) else { return Ok(()) };
     let is_fingerprint = desired.is_none_or(|desired| desired.bytes().all(|byte| byte.is_ascii_hexdigit()));
@@ -158,7 +160,8 @@ fn replace_files(
 ) -> io::Result<()> {
     let (files, fingerprint) = archive::small_files(new).zip(archive::fingerprint(new)).ok_or_else(too_large)?;
     let root = open(lasting, path, OFlags::RDONLY)?;
-    // Keep files that someone added on the host.
+    // Delete the files that this update no longer has, but only from an unmodified copy. A modified copy may contain
+    // files that someone added on the host.
     let earlier = if is_untouched { archive::small_files(path).unwrap_or_default() } else { BTreeMap::new() };
     for name in earlier.keys().filter(|name| !files.contains_key(*name)) {
         let outdated = below(path, Path::new(name));
@@ -170,7 +173,7 @@ fn replace_files(
             write_file(lasting, &below(new, Path::new(name)), &below(path, Path::new(name)))?;
         }
     }
-    // Without xattr support, the next update asks for confirmation.
+    // Ignore errors. If the file system has no extended attributes, the next update asks for confirmation.
     let _ = fsetxattr(&root, PLACED, fingerprint.as_bytes(), XattrFlags::empty());
     let _ = match updated {
         Some(updated) => fsetxattr(&root, UPDATED, updated.as_bytes(), XattrFlags::empty()),
@@ -179,8 +182,8 @@ fn replace_files(
     Ok(syncfs(&root)?)
 }
 
-/// Writes a file in place. An existing file keeps its inode, which a container may have bind-mounted, along with its
-/// owner and attributes.
+/// Writes a file in place instead of replacing it. An existing file therefore keeps its owner, its attributes and its
+/// inode, which a container may have bind-mounted.
 fn write_file(lasting: &PersistentDirectory, from: &Path, to: &Path) -> io::Result<()> {
     let mut file = match open(lasting, to, OFlags::WRONLY) {
         Ok(file) => file,

@@ -1,6 +1,6 @@
 //! Builds the mounts of a replica's containers. Every mount is requested by name and with creation disabled, so the
-//! engine never creates an anonymous volume or a missing source. The exception is a mount that the engine labels for
-//! `SELinux`, which relies on the check in [`prepare`].
+//! engine never creates an anonymous volume or a missing source. The exception is a bind mount that the engine labels
+//! for `SELinux`. Creation cannot be disabled for it, so [`prepare`] checks beforehand that its source exists.
 
 use std::{
     collections::BTreeMap,
@@ -32,7 +32,7 @@ use crate::workload::docker::{
     obstacles::HAS_MOUNTS,
 };
 
-/// The gate subdirectory that holds the files of `config` mounts, each under its digest.
+/// The subdirectory of the gate directory that stores the files of `config` mounts, each under its digest.
 const CONFIG: &str = "config";
 
 /// The part of a scratch volume's name that follows the replica's name.
@@ -60,9 +60,11 @@ fn source(mount: &Mount, setup: &Setup<'_>) -> Source {
             let digest = postroad_trust::sha256(&[json!(mount.identity()).to_string().as_bytes()]);
             Source::Volume(format!("{}{SCRATCH}{}", setup.name, HEXLOWER.encode(&digest[..6])))
         }
-        // A dry run's gate is on disk, so no files are written to it.
+        // A dry run mounts its empty gate directory instead of the files. That directory is on disk and not in memory,
+        // so the files are never written to it.
         (MountKind::Config, _, Some(gate)) if setup.epoch == TRIAL => Source::Path(gate.directory.clone()),
-        // A model without a gate is only used for comparison, where the digest shows which services have changed files.
+        // A model without a gate is only used to compare revisions. The path includes the digest of the files, so a
+        // service whose files changed gets different settings.
         (MountKind::Config, _, gate) => {
             let gate = gate.map_or("", |gate| gate.directory.as_str());
             Source::Path(format!("{gate}/{CONFIG}/{}/{}", mount.source, archive::ROOT))
@@ -81,8 +83,9 @@ fn subpath(mount: &Mount) -> &str {
     if mount.is_lasting() { &mount.subpath } else { "" }
 }
 
-/// Returns whether the engine labels the path for `SELinux`. It only does this for entries in `Binds`, whose missing
-/// sources it also creates. That would reopen a closed gate, so the node labels the files of a `config` mount itself.
+/// Returns whether the engine labels the path for `SELinux`. The engine only labels entries in `Binds`, and it creates
+/// a missing source for those. For a `config` mount, that would recreate the gate directory after the keeper has closed
+/// the gate, so the node labels those files itself.
 fn is_labelled_by_engine(mount: &Mount) -> bool {
     mount.is_lasting() && !mount.selinux.is_empty()
 }
@@ -105,7 +108,8 @@ pub(crate) fn add_to_service(setup: &Setup<'_>, name: &str, service: &mut Object
             }
             Source::Path(path) => {
                 let mut options = without_unset(json!({ "propagation": mount.propagation }));
-                // The Compose tool uses `Binds` only for a path that may be created.
+                // The engine only labels entries in `Binds`, and the Compose tool uses `Binds` only if it may create
+                // the path.
                 options["create_host_path"] = json!(is_labelled_by_engine(mount));
                 if is_labelled_by_engine(mount) {
                     options["selinux"] = json!(mount.selinux);
@@ -122,7 +126,8 @@ pub(crate) fn add_to_service(setup: &Setup<'_>, name: &str, service: &mut Object
 /// Adds a single container's mounts to its `HostConfig`.
 pub(crate) fn add_to_container(setup: &Setup<'_>, host: &mut Object) {
     for (mount, source) in service_mounts(setup, ONLY_SERVICE) {
-        // A newer image may declare a volume where the definition has a tmpfs, which the CLI could not see.
+        // Skip a mount whose target is already taken. A newer image may declare a volume where the definition has a
+        // tmpfs, and the CLI could not see that conflict.
         let memory = members(member(host, "Tmpfs")).map(|(path, _)| path.as_str());
         let mut taken = memory.chain(items(member(host, "Mounts")).iter().map(|other| text(&other["Target"])));
         let is_covered = taken.any(|path| cleaned_path(path) == mount.target);
@@ -236,12 +241,13 @@ fn label(path: &Path) -> io::Result<()> {
 pub(crate) async fn has_volume(client: &Client, name: &str) -> Result<bool, EngineError> {
     match client.get(&format!("/volumes/{}", escaped(name))).await {
         Err(error) if error.kind == EngineErrorKind::Missing => Ok(false),
-        // Podman also matches a prefix of a name.
+        // Compare the name, because Podman also returns a volume whose name merely starts with it.
         response => response.map(|volume| volume["Name"] == name),
     }
 }
 
-/// Unpacks a `config` mount into the gate. It never creates the gate itself, so a closed gate stays closed.
+/// Unpacks a `config` mount into the gate directory. It never creates that directory itself, because doing so would
+/// reopen a gate that the keeper has closed.
 pub(super) fn fill(gate: &Gate, digest: &str, packed: &str) -> io::Result<()> {
     let all = Path::new(&gate.directory).join(CONFIG);
     let done = all.join(digest);
@@ -257,14 +263,14 @@ pub(super) fn fill(gate: &Gate, digest: &str, packed: &str) -> io::Result<()> {
     fs::rename(draft, done)
 }
 
-/// Removes the `config` files of earlier revisions from a project's gate, which is in memory. Files that a `listed`
-/// container mounts are kept, because a stopped container may have to start again.
+/// Removes the `config` files of earlier revisions from a project's gate directory, which is in memory. Files that a
+/// `listed` container mounts are kept, because a stopped container may have to start again.
 pub(crate) fn clear_config(mounts: &[Mount], gate: &Gate, listed: &[Value]) {
     let used = || listed.iter().flat_map(|container| items(&container["Mounts"]));
     for entry in fs::read_dir(Path::new(&gate.directory).join(CONFIG)).into_iter().flatten().flatten() {
         let is_planned = mounts.iter().any(|mount| entry.file_name() == *mount.source);
         if !is_planned && !used().any(|mount| Path::new(text(&mount["Source"])).starts_with(entry.path())) {
-            // If this fails, the files are removed along with the gate.
+            // If this fails, the files are removed later, along with the gate directory.
             let _ = fs::remove_dir_all(entry.path());
         }
     }
@@ -291,7 +297,7 @@ pub(crate) async fn check_image(
     service: &str,
     requested: &[&str],
 ) -> Result<(), EngineError> {
-    // Checking in the dry run is enough, because one precedes every start.
+    // Check only during a dry run. That is enough, because a dry run precedes every start.
     if setup.epoch != TRIAL {
         return Ok(());
     }
@@ -323,8 +329,8 @@ pub(crate) fn check_created(created: &Value, setup: &Setup<'_>, service: &str) -
     Ok(())
 }
 
-/// Lists the scratch volumes that this node created, with their replicas. No other volume matches both the labels and
-/// the name.
+/// Lists the scratch volumes that this node created, with their replicas. A volume must have both this node's labels
+/// and a scratch volume's name, so no other volume is ever listed.
 pub(crate) async fn scratch(client: &Client, names: &Names) -> Result<Vec<(ReplicaId, String)>, EngineError> {
     let filter = filters(&[("label", &format!("{OWNER}={}", names.owner()))]);
     let listed = client.get(&format!("/volumes?{filter}")).await?;

@@ -50,7 +50,7 @@ pub(crate) struct Storage<'a> {
     pub(crate) client: &'a Client,
     pub(crate) names: &'a Names,
     pub(crate) images: &'a Images,
-    /// Must be held while containers with dry-run labels exist.
+    /// The lock that must be held while containers with dry-run labels exist.
     pub(crate) trial: &'a tokio::sync::Mutex<()>,
     pub(crate) directory: &'a Path,
 }
@@ -142,7 +142,7 @@ impl Storage<'_> {
         if let Some(Value::Object(mut request)) = creation
             && !is_there
         {
-            // With these labels, the volume could be mistaken for a scratch volume.
+            // Strip Postroad's own labels, because they could make the node mistake the volume for a scratch volume.
             if let Some(Value::Object(labels)) = request.get_mut("Labels") {
                 labels.retain(|key, _| !key.starts_with("postroad."));
             }
@@ -152,9 +152,11 @@ impl Storage<'_> {
         Ok(is_there)
     }
 
-    /// Returns whether a host path existed, and creates it if `is_made` is set. The node's systemd unit may hide parts
-    /// of the host or make them read-only, so the engine does both through a container that is never started. It
-    /// creates the path just as it would for Compose.
+    /// Returns whether a host path existed, and creates it if `is_made` is set.
+    ///
+    /// The node's systemd unit may hide parts of the host or make them read-only. The node therefore has the engine
+    /// check and create the path, by mounting it in a container that is never started. The engine creates the path just
+    /// as it would for Compose.
     async fn path(&self, path: &str, is_made: bool, workload: Name, all: &[PinnedImage]) -> Result<bool, EngineError> {
         if Path::new(path).exists() {
             return Ok(true);
@@ -262,7 +264,7 @@ impl PersistentDirectory {
     pub(super) fn upload(&self, offset: u64, bytes: &[u8]) -> io::Result<()> {
         let path = self.incoming("tar.gz")?;
         let file = OpenOptions::new().write(true).create(true).truncate(offset == 0).open(path)?;
-        // Compression can make the data slightly larger.
+        // Allow a margin above the limit, because compression can make the data slightly larger.
         if offset != file.metadata()?.len() || offset > FILL_BYTES_MAX + (FILL_BYTES_MAX >> 6) {
             return Err(io::Error::other(
                 "another command is uploading files for this workload, or the upload is too large",

@@ -20,7 +20,8 @@ fn find(fstab: &str, mounted: &str, source: &Path, kind: MountKind) -> Option<Pa
     let absent = points(fstab).filter(|point| point.is_absolute() && !is_mounted(point));
     let mut absent = absent.filter_map(|point| point.canonicalize().ok()).filter(|point| !is_mounted(point));
     let point = absent.find(|point| source.canonicalize().unwrap_or_else(|_| source.to_owned()).starts_with(point))?;
-    // If data is present, it belongs to the workload, even if an outdated fstab entry says otherwise.
+    // Unless this is a `host` mount, report only an empty source. If the source has files, they are the workload's
+    // data, and the fstab entry is probably outdated.
     (kind == MountKind::Host || source.read_dir().is_ok_and(|mut entries| entries.next().is_none())).then_some(point)
 }
 

@@ -1,5 +1,5 @@
-//! Finds the containers and workloads that use a workload's data. A freeze only affects the workload's own containers,
-//! and a move leaves other containers behind. Other users may therefore read the data, but must not write to it.
+//! Finds the containers and workloads that mount a workload's data. They may read the data, but must not write to it:
+//! they are not frozen while the data is copied, and they stay behind when the data moves to another host.
 
 use std::path::Path;
 

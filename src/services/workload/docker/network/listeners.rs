@@ -30,8 +30,8 @@ pub(super) struct Listeners(BTreeMap<(u64, SocketAddrV4), Listener>);
 #[derive(Debug)]
 struct Listener {
     task: AbortHandle,
-    /// Updated in place when other links change or the alias points to a new link, so that no connection is refused
-    /// meanwhile.
+    /// Where accepted connections are forwarded. It is updated in place when other links change or the alias points to
+    /// a new link, because reopening the listener would briefly refuse connections.
     route: LinkRoute,
 }
 

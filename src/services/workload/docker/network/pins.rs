@@ -1,6 +1,6 @@
-//! Pins a service's names in the `/etc/hosts` of a running container while the service's old and new containers
-//! overlap. The engine's DNS would return both, and it cannot remove a name from a container without disconnecting the
-//! container.
+//! Pins a service's names to specific addresses in the `/etc/hosts` of a running container, while the service's old and
+//! new containers are both running. The engine's DNS would return the addresses of both, and it cannot remove a name
+//! from a container without disconnecting the container.
 //!
 //! The engine regenerates the file each time that the container starts.
 
@@ -14,12 +14,13 @@ use super::hosts;
 /// The comment that marks each pinned line.
 const MARK: &str = "# pinned by Postroad during an update";
 
-/// Whether a hosts file has pins.
+/// Returns whether a hosts file contains pinned entries.
 pub(in super::super) fn are_written(path: &Path) -> bool {
     hosts::read(path).is_ok_and(|text| text.contains(MARK))
 }
 
-/// Replaces a container's pins with the names of the `pinned` containers that share a network with it.
+/// Replaces the pinned entries in a container's hosts file with entries for the `pinned` containers that share a
+/// network with it.
 pub(super) fn write(container: &Container, pinned: &[&Container]) -> Result<(), String> {
     // A container that shares another container's network also shares its hosts file.
     if container.endpoints.is_empty() {
@@ -42,7 +43,8 @@ pub(super) fn write(container: &Container, pinned: &[&Container]) -> Result<(), 
     written.map_err(|error| failed(error.to_string()))
 }
 
-/// A container never resolves its own service to the other version, because its health check may call that name.
+/// Returns the containers whose addresses go into `container`'s hosts file. If the other version of its own service is
+/// pinned, `container` points that name at itself instead, because its health check may call the service by name.
 fn targets<'a>(container: &'a Container, pinned: &[&'a Container]) -> Vec<&'a Container> {
     let mut targets = pinned.to_vec();
     if pinned.iter().all(|other| other.id != container.id) {

@@ -72,8 +72,8 @@ fn signal_for(pid: u32) -> Option<Signal> {
     reload_signal(&String::from_utf8_lossy(&fs::read(format!("/proc/{pid}/cmdline")).ok()?))
 }
 
-/// Returns the reload signal if this command line belongs to a known proxy. The signal would terminate any other
-/// process.
+/// Returns the reload signal if this command line belongs to a known proxy. Other processes must not get the signal,
+/// because it would terminate them.
 fn reload_signal(command_line: &str) -> Option<Signal> {
     let mut words = command_line.split('\0');
     let program = words.next()?;

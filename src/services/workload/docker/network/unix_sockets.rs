@@ -33,7 +33,8 @@ fn parse(line: &str) -> Option<(u64, String)> {
     if is_abstract { None } else { Some((id.parse().ok()?, path.join(" "))) }
 }
 
-/// An absolute symlink, such as `/var/run`, is resolved within `root`.
+/// Returns the inode of a path in the container's `root`. An absolute symlink, such as `/var/run`, is resolved within
+/// `root`.
 fn inode(root: &File, path: &Path) -> Option<u64> {
     let file = openat2(root, path, OFlags::PATH | OFlags::CLOEXEC, Mode::empty(), ResolveFlags::IN_ROOT).ok()?;
     Some(fstat(file).ok()?.st_ino)

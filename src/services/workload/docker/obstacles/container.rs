@@ -53,7 +53,8 @@ pub(crate) fn managed(found: &mut Description, container: &Value) {
     }
 }
 
-/// Checks that a keeper can take over the container in its current state. This also applies to a project's containers.
+/// Checks that a keeper (watchdog process) can start supervising the container in its current state. This also applies
+/// to a project's containers.
 pub(crate) fn state(found: &mut Description, container: &Value, is_podman: bool) {
     let name = name(container);
     let labels = &container["Config"]["Labels"];
@@ -149,8 +150,8 @@ pub(crate) fn settings(found: &mut Description, container: &Value) {
     }
 }
 
-/// Warns about files that a container has written. `changes` is the engine's diff, if it arrived in time, and
-/// `provided` lists the paths that every replica gets.
+/// Warns about files that a container has written outside its mounts, which the containers that replace it will not
+/// have. `changes` is the engine's diff, if it arrived in time. `provided` lists the paths that every replica gets.
 pub(crate) fn written(found: &mut Description, container: &Value, changes: Option<&Value>, provided: &[&str]) {
     let name = name(container);
     let hint = format!("Make sure that it does not need those files. To list them, run: docker diff {name}");

@@ -16,8 +16,8 @@ use crate::workload::docker::{
     inspect::{items, text},
 };
 
-/// The keys that are stored in a definition. They only configure the container. Keys that are not on any list are
-/// rejected, because Compose keeps adding keys that run programs or read files on the host.
+/// The keys that are stored in a definition. They only configure the container. A key that is in neither this list nor
+/// the next is rejected, because Compose keeps adding keys that run programs or read files on the host.
 pub(crate) const KEPT: &str = "annotations blkio_config cap_add cap_drop cgroup command cpu_count cpu_percent \
     cpu_period cpu_quota cpu_rt_period cpu_rt_runtime cpu_shares cpus cpuset depends_on deploy device_cgroup_rules \
     devices dns dns_opt dns_search domainname entrypoint environment expose extra_hosts gpus group_add healthcheck \
@@ -147,8 +147,8 @@ fn check_volume(found: &mut Description, place: &str, volume: &Value) {
     }
 }
 
-/// Checks seccomp profile paths. The Compose tool reads a profile when it creates a container, and has no project
-/// directory at that point.
+/// Checks seccomp profile paths. A relative path cannot work, because the Compose tool reads the profile when it
+/// creates a container, and has no project directory at that point.
 fn check_profile(found: &mut Description, place: &str, options: &Value) {
     let profiles =
         items(options).iter().filter_map(|option| text(option).strip_prefix("seccomp")?.strip_prefix([':', '=']));

@@ -1,5 +1,5 @@
-//! Validates a stored definition. The host that described an original may be compromised, so the definition is
-//! validated again by the command that stores it and by every host that runs it.
+//! Validates a stored definition. The host that described the adopted containers may be compromised, so the definition
+//! is validated again by the command that stores it and by every host that runs it.
 
 use std::collections::BTreeSet;
 
@@ -70,7 +70,7 @@ const PRIVILEGES: [(&str, &str); 19] = [
     ("LogConfig", "logging"),
 ];
 
-/// Returns a definition's privileges, or the reason why no host will run it.
+/// Returns a definition's privileges, or the reason why every host would reject it.
 pub(crate) fn validate(contents: &Contents) -> Result<Vec<String>, String> {
     let judged = match contents {
         Contents::Container(cloned) => container(cloned),
@@ -108,7 +108,8 @@ fn container(cloned: &Cloned) -> Result<Vec<String>, Forbidden> {
             && members(mount).all(|(key, _)| ["ReadOnly", "Target", "TmpfsOptions", "Type"].contains(&key.as_str()))
     };
     for (key, value) in &cloned.host {
-        // The engine matches keys case-insensitively, and folds some non-ASCII letters to ASCII.
+        // Reject other spellings of the checked keys, which would bypass the checks. The engine matches keys
+        // case-insensitively, and folds some non-ASCII letters to ASCII.
         let is_disguised = !key.is_ascii() || watched.iter().any(|name| name.eq_ignore_ascii_case(key) && *name != key);
         if is_disguised
             || is_among(FORBIDDEN, key)
@@ -130,7 +131,8 @@ fn project(project: &Project) -> Result<Vec<String>, Forbidden> {
     for (name, service) in &project.services {
         let mut found = Description::default();
         service::validate(&mut found, &Lines::default(), name, service);
-        // Compose also accepts short forms that differ from the canonical form, and the checks would miss those.
+        // Reject Compose's short forms. The checks only understand the canonical form, so a short form would bypass
+        // them.
         let is_short = |key: &str, value: &Value| match key {
             // All other mounts belong in the workload's record.
             "volumes" => value.as_array().is_none_or(|all| all.iter().any(|volume| volume["type"] != "tmpfs")),

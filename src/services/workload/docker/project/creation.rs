@@ -1,9 +1,11 @@
 //! Creates the containers for a subset of a project's services.
 //!
-//! If the Compose tool were given the project's real name, it would recreate the originals and the running containers.
-//! It therefore creates a template for each service under an internal name, and the node copies the template. Templates
-//! and unfinished copies are called *drafts*. Inspections never list drafts, and each call starts by removing those of
-//! earlier calls.
+//! If the Compose tool were given the project's real name, it would recreate the adopted containers and the other
+//! running containers. The tool therefore runs under an internal project name, and creates one *template* container for
+//! each service. The node then creates the real containers as copies of the templates.
+//!
+//! Templates and unfinished copies are called *drafts*. Drafts are hidden from container listings, and each call starts
+//! by removing the drafts of earlier calls.
 
 use std::collections::BTreeMap;
 
@@ -51,7 +53,8 @@ pub(super) fn project(setup: &Setup<'_>) -> Result<Project, EngineError> {
 }
 
 impl Creation<'_> {
-    /// Checks and prepares everything that containers from an earlier replica need in order to start.
+    /// Prepares the mounts, networks and secret files that the containers of an earlier replica need in order to start
+    /// again.
     pub(crate) async fn provide(&self) -> Result<(), EngineError> {
         let project = project(self.setup)?;
         for service in project.services.keys() {
@@ -83,8 +86,8 @@ impl Creation<'_> {
         let mut model = replica::model(&project, setup)?;
         let all = services::services(setup.plan)?;
         if setup.info.is_podman {
-            // Podman reports settings in a different form than it accepts them, so a copy could lose a setting or its
-            // gate.
+            // Let the Compose tool create the containers directly on Podman. Podman reports settings in a different
+            // form than it accepts them, so a copy of a template could lose a setting, or the mount that fences it.
             services::retain_services(&mut model, &part, &all);
             return create::project(client, tool, &project, &model, &setup.name, setup).await.map(drop);
         }
@@ -150,8 +153,9 @@ impl Creation<'_> {
     }
 }
 
-/// Selects the services in `part` that do not reference a container that still has to be created, with one container
-/// each. The template of any other service would end up referencing a template.
+/// Selects the services in `part` that can be created now, with one template container each. A service has to wait if
+/// it references a container that does not exist yet, because its template would end up referencing the other service's
+/// template.
 fn first_services(model: &Value, part: &Part) -> BTreeMap<String, usize> {
     let is_ready = |name: &&String| {
         let named = services::named_services(&model["services"][name.as_str()]);
@@ -211,7 +215,8 @@ fn request(template: &Value, stored: &Object, labels: &[(&str, String)], first: 
     for (key, value) in labels {
         object_at(&mut config, "Labels").insert((*key).to_owned(), json!(value));
     }
-    // The template includes the engine's log settings, if there are any. By default, Docker never rotates logs.
+    // Docker does not rotate logs by default, so add a size limit unless the service or the engine configures logging.
+    // The engine's own log settings, if there are any, show up in the template.
     let log = member(&host, "LogConfig");
     if log["Type"] == "json-file" && !is_set(&log["Config"]) && !is_set(member(stored, "logging")) {
         let bounded = json!({ "Type": "json-file", "Config": { "max-size": "10m", "max-file": "3" } });

@@ -1,8 +1,8 @@
 //! Uses the engine's event history to determine whether a container exited on its own, was stopped with `docker stop`,
 //! or was stopped by a shutdown.
 //!
-//! An engine that shuts down emits the same events as `docker stop`. However, it no longer accepts connections by then,
-//! and it has forgotten those events after it restarts.
+//! An engine that shuts down emits the same events as `docker stop`, but this module never sees them. The engine no
+//! longer accepts connections by then, and it has forgotten those events after it restarts.
 
 use std::{path::Path, process::Stdio, time::Duration};
 
@@ -34,8 +34,9 @@ pub(crate) async fn cause(client: &Client, container: &Container, is_podman: boo
     let inspected = find(client, &format!("/containers/{}/json", escaped(&container.id))).await?;
     let now = OffsetDateTime::now_utc();
     let Some(inspected) = inspected.filter(|inspected| inspected["State"]["Status"] != "removing") else {
-        // `docker compose down` stops a container before it removes it. `docker rm --force` only kills it, which is not
-        // a request to keep its service stopped. Podman reports both as a stop.
+        // The container has been removed. `docker compose down` stops it first, which counts as a manual stop.
+        // `docker rm --force` only kills it, which is not a request to keep its service stopped. Podman reports both as
+        // a stop, so they cannot be told apart there.
         if is_podman {
             return Ok(ExitCause::Own);
         }
@@ -53,10 +54,11 @@ pub(crate) async fn cause(client: &Client, container: &Container, is_podman: boo
         return Ok(ExitCause::Manual);
     }
     if !is_podman {
-        // When Docker starts, it stops any running containers that it finds, and then recreates its default network.
+        // When Docker starts, it stops any running containers that it finds, and then recreates its default network. A
+        // container that exited before that network was created is therefore treated as stopped by a shutdown.
         let bridge = find(client, "/networks/bridge").await?;
         let engine_started = bridge.and_then(|bridge| read_time(&bridge["Created"]));
-        // A time in the future means that the clock was set back.
+        // Ignore a creation time in the future, which means that the clock was set back.
         if engine_started.is_some_and(|started| started <= now && read_time(&state["FinishedAt"]) < Some(started)) {
             return Ok(ExitCause::Shutdown);
         }
@@ -91,7 +93,8 @@ async fn has_event(
 }
 
 /// Returns whether an event shows a manual stop. `kill` events count too, because `stop` is emitted after the exit and
-/// may not have arrived yet. Signals other than the stop signal and SIGKILL are only notifications.
+/// may not have arrived yet. A `kill` event counts only for the stop signal and SIGKILL, because other signals merely
+/// notify the program.
 fn is_stop(event: &Value, container: &Container) -> bool {
     let stop_signal = signal_number(container.stop_signal.as_deref().unwrap_or("TERM"));
     let sent = signal_number(text(&event["Actor"]["Attributes"]["signal"]));
@@ -102,8 +105,8 @@ fn is_stop(event: &Value, container: &Container) -> bool {
     }
 }
 
-/// Returns whether the host is shutting down. Without the node's own units, systemd may signal the containers during a
-/// shutdown while the engine is still responding.
+/// Returns whether the host is shutting down. If the node's own systemd units are not installed, systemd may signal the
+/// containers during a shutdown while the engine is still responding.
 async fn is_host_stopping() -> bool {
     if !Path::new("/run/systemd/system").exists() {
         return false;

@@ -33,7 +33,8 @@ use crate::workload::{
 /// The Compose tool finds a file with this name automatically. The content is JSON, which is valid YAML.
 const FILE: &str = "compose.yaml";
 
-/// The tag for exported images. They need their own, because the node removes its tags along with the workload.
+/// The tag for exported images. They need a separate tag, because the node removes its usual tags when the workload is
+/// removed.
 const TAG: &str = "exported";
 
 /// Writes the project to a directory, and returns the path of its Compose file. `pinned` holds the engine's image

@@ -1,4 +1,5 @@
-//! Finds the containers that someone else created for a project's services, and blocks them.
+//! Finds *foreign* containers, which someone other than a node created for a project's services, and blocks them from
+//! starting.
 //!
 //! A container is *blocked* by connecting it to a network that does not exist. Docker accepts that only for a stopped
 //! container, under the same lock that a start takes, and then fails every start with the network's name in the error.
@@ -30,7 +31,8 @@ use crate::workload::docker::{
     names::{BLOCK, COMPOSE_NUMBER, COMPOSE_PROJECT, COMPOSE_SERVICE, Names, OWNER, WORKLOAD, is_blocked},
 };
 
-/// The repository for the files of containers that cannot be blocked.
+/// The image repository in which the node saves the files of a container that it has to remove, because the container
+/// cannot be blocked.
 const SAVED: &str = "postroad-saved";
 
 /// How long the engine may take to save the files that a container wrote outside its volumes.
@@ -41,8 +43,8 @@ pub(crate) async fn list_all(client: &Client) -> Result<Value, EngineError> {
     client.get(&format!("/containers/json?all=1&{}", filters(&[("label", COMPOSE_PROJECT)]))).await
 }
 
-/// Returns whether a foreign container is attached to the network with this ID. The engine would remove the network of
-/// a stopped container, and Compose could then not start that container.
+/// Returns whether a foreign container is attached to the network with this ID. The engine allows removing a network
+/// that only stopped containers use, but Compose could then no longer start those containers.
 pub(crate) async fn uses_network(client: &Client, id: &str) -> Result<bool, EngineError> {
     let is_attached =
         |listed: &Value| members(&listed["NetworkSettings"]["Networks"]).any(|(_, joined)| joined["NetworkID"] == id);
@@ -53,7 +55,7 @@ fn label<'a>(listed: &'a Value, key: &str) -> &'a str {
     text(&listed["Labels"][key])
 }
 
-/// Returns whether Compose created a listed container for a service, on behalf of someone other than a node.
+/// Returns whether a listed container is a Compose service container that was not created by a Postroad node.
 pub(crate) fn is_foreign(listed: &Value) -> bool {
     listed["Labels"][OWNER].is_null() && is_in_project(&listed["Labels"], label(listed, COMPOSE_PROJECT))
 }
@@ -66,7 +68,8 @@ fn networks(container: &Value) -> impl Iterator<Item = &String> {
     members(&container["NetworkSettings"]["Networks"]).map(|(name, _)| name)
 }
 
-/// Returns whether a listed container can write to a mount that its service has in `program`, with one of these kinds.
+/// Returns whether a listed container has write access to a mount of the same service in `program`. Only mounts of
+/// these `kinds` count.
 pub(crate) fn shares_mount(listed: &Value, program: &ProgramSpec, kinds: &[MountKind]) -> bool {
     let is_mounted = |mount: &Mount| {
         let is_same =
@@ -89,8 +92,9 @@ fn name_in_files(plan: &ContainerPlan) -> Option<String> {
 
 /// Selects the foreign containers of a plan's services, and tells for each whether it was adopted.
 ///
-/// A project that merely has the workload's name belongs to someone else, and the replica uses another name. It counts
-/// as the workload's project once the replica has containers in it, or if it writes to the workload's mounts.
+/// An unrelated Compose project may happen to have the workload's name, in which case the replica uses another name. A
+/// project with that name therefore counts as the workload's only if it was adopted, if the replica has containers in
+/// it, or if it writes to the workload's mounts.
 fn select<'a>(all: &'a [Value], names: &Names, query: &ForeignQuery) -> Vec<(&'a Value, bool)> {
     let plan = &*query.plan;
     let own = || {
@@ -118,8 +122,8 @@ fn select<'a>(all: &'a [Value], names: &Names, query: &ForeignQuery) -> Vec<(&'a
         let is_same_project = projects.contains(project)
             || (shares_mount(listed, &plan.program, &[MountKind::Data])
                 && name_in_files(plan).is_some_and(|name| name == project));
-        // A one-off that had finished before the adoption is not in the original's record. Users may start it again,
-        // until the replica has its own container for that service.
+        // A one-off service that had finished before the adoption is not in the list of adopted containers. Leave its
+        // container alone, so that users can run it again, until the replica has its own container for that service.
         let had_finished = plan.original.is_some()
             && query.one_offs.contains(service)
             && recorded().all(|original| original.service != service);
@@ -152,7 +156,8 @@ pub(crate) async fn list(
             has_failed_start = text(&inspected["State"]["Error"]).contains(BLOCK);
             ForeignState::Blocked
         } else if is_adopted && !can_block(listed, is_podman) {
-            // An adopted container must not be removed, so its stop is all that the node can enforce.
+            // This container cannot be blocked, and must not be removed because it was adopted. Stopping it is all that
+            // the node can do, so report it as blocked.
             ForeignState::Blocked
         } else {
             ForeignState::Stopped
@@ -164,8 +169,9 @@ pub(crate) async fn list(
     Ok(found)
 }
 
-/// Podman rejects a network that does not exist, and Docker ignores the networks of a container that uses another
-/// container's network namespace.
+/// Returns whether a container can be blocked by connecting it to a nonexistent network. That does not work on Podman,
+/// which rejects such a network, or for a container that uses another container's network namespace, whose networks
+/// Docker ignores.
 pub(crate) fn can_block(container: &Value, is_podman: bool) -> bool {
     !is_podman && !text(&container["HostConfig"]["NetworkMode"]).starts_with("container:")
 }
@@ -195,8 +201,9 @@ pub(crate) async fn unblock(client: &Client, network: &str, id: &str) -> Result<
     client.post(&format!("/networks/{}/disconnect", escaped(network)), &body).await.map(drop)
 }
 
-/// Selects the containers to unblock for workloads that are not in `kept`, with their blocking networks. A container
-/// stays blocked while its service has another container that can start, because Compose would start both.
+/// Selects the containers to unblock for workloads that are not in `kept`, each with the network that blocks it. A
+/// container stays blocked if another unblocked container has the same service and number, because Compose would start
+/// both.
 pub(crate) fn releasable<'a>(all: &'a [Value], names: &Names, kept: &BTreeSet<Name>) -> Vec<(&'a str, &'a str)> {
     let slot = |listed: &'a Value| [COMPOSE_PROJECT, COMPOSE_SERVICE, COMPOSE_NUMBER].map(|key| label(listed, key));
     let foreign = || all.iter().filter(|listed| is_foreign(listed));

@@ -29,7 +29,7 @@ pub(super) struct Naming {
     container_names: BTreeMap<String, String>,
 }
 
-/// Returns the original's project name if this host knows it, and otherwise the workload's name.
+/// Returns the name of the adopted project if this host knows it, and otherwise the workload's name.
 pub(super) fn desired_project(plan: &ContainerPlan) -> String {
     let original = plan.original.as_ref().or(plan.data.original.as_ref());
     original.map_or_else(|| plan.workload.to_string(), |original| original.name.clone())
@@ -85,7 +85,7 @@ impl Naming {
     }
 }
 
-/// Returns the suffix for an original that gave up its name to a clone.
+/// Returns the suffix that is appended to an adopted container's name when its replacement takes that name.
 fn suffix(workload: &Name) -> String {
     format!(".original-of-{workload}")
 }
@@ -100,8 +100,8 @@ pub(super) async fn rename(client: &Client, id: &str, name: &str) -> Result<(), 
     client.post(&format!("/containers/{}/rename?name={}", escaped(id), escaped(name)), &Value::Null).await.map(drop)
 }
 
-/// Returns whether a listed container is a stopped part of the plan's original. This includes the container of a
-/// service that finished before adoption, which is not in the original's record.
+/// Returns whether a listed container is one of the plan's adopted containers and is not running. This includes the
+/// container of a service that finished before the adoption, although the plan does not list it.
 fn is_stopped_original(plan: &ContainerPlan, listed: &Value) -> bool {
     let Some(original) = &plan.original else { return false };
     let labels = &listed["Labels"];
@@ -112,8 +112,9 @@ fn is_stopped_original(plan: &ContainerPlan, listed: &Value) -> bool {
     (is_recorded || had_finished) && listed["State"] != "running"
 }
 
-/// Renames a clone to its desired name. The name is a lock: Compose starts a new container only after it has given that
-/// container the name.
+/// Renames a container that the node created to the name that Compose would give it. The name acts as a lock: Compose
+/// starts a new container only after giving it this name, so it cannot start a second one for the service while the
+/// name is taken.
 pub(crate) async fn take_name(client: &Client, plan: &ContainerPlan, container: &Container) -> Result<(), EngineError> {
     let desired = &container.wanted_name;
     let listed = client.get("/containers/json?all=1").await?;
@@ -132,8 +133,8 @@ pub(crate) async fn take_name(client: &Client, plan: &ContainerPlan, container: 
         Some(_) => return Err(EngineError::refused(format!("another container is already named {desired}"))),
     }
     match rename(client, &container.id, desired).await {
-        // The engine reserves a name before it lists the container. The clone must not start until it is known whose
-        // container that is.
+        // Another client is creating a container with this name, which the engine reserves before it lists the
+        // container. Our container must not start until it is known whose container that is.
         Err(error) if error.message.contains("already in use") => {
             Err(EngineError::unavailable(format!("another client is creating a container named {desired}")))
         }
@@ -141,7 +142,7 @@ pub(crate) async fn take_name(client: &Client, plan: &ContainerPlan, container: 
     }
 }
 
-/// Restores the names of a workload's originals. An original whose name is taken keeps its suffix.
+/// Gives a workload's adopted containers their names back. A container whose name is still taken keeps its suffix.
 pub(crate) async fn restore(client: &Client, workload: &Name) -> Result<(), EngineError> {
     let listed = client.get("/containers/json?all=1").await?;
     let suffix = suffix(workload);

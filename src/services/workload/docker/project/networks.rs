@@ -1,5 +1,5 @@
-//! Manages a project's private networks. The node creates them itself, because the Compose tool would name them after
-//! the templates.
+//! Manages a project's private networks. The node creates them itself, because the Compose tool runs under an internal
+//! project name and would name them after that.
 
 use std::{mem::take, net::Ipv4Addr};
 
@@ -60,8 +60,8 @@ pub(super) async fn create(
     Ok(())
 }
 
-/// Leaves one network with this name. Before Docker 25, two networks get the same name if `docker compose up` creates
-/// one at the same time as the node, and no container can then join either of them.
+/// Removes duplicates, so that only one network has this name. Before Docker 25, two networks get the same name if
+/// `docker compose up` creates one at the same time as the node. Containers can then join neither of them.
 async fn remove_duplicates(client: &Client, name: &str) -> Result<(), EngineError> {
     let listed = client.get("/networks").await?;
     let mut same: Vec<&Value> = items(&listed).iter().filter(|network| network["Name"] == name).collect();

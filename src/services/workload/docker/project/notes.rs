@@ -1,9 +1,9 @@
-//! Stores the state of a project: notes that stay on the host, and a record of finished services that stays with the
-//! data.
+//! Stores two kinds of project state: notes that stay on this host, and the list of finished one-off services, which
+//! moves with the data.
 //!
-//! The record is an extended attribute on each data directory. Copies, moves and backups preserve attributes, a new
-//! volume has none, and programs do not see an unexpected file. If the attribute cannot be written, as on NFS, the node
-//! falls back to a file of its own.
+//! That list is stored in an extended attribute on each data directory, for three reasons: copies, moves and backups
+//! preserve attributes, a new volume starts without one, and programs do not see an unexpected file. If the attribute
+//! cannot be written, as on NFS, the node falls back to a file in its own directory.
 
 use std::{
     fs::{self, File},
@@ -68,7 +68,8 @@ impl NoteFiles {
         entries.filter_map(|entry| entry.file_name().to_str()?.parse().ok()).collect()
     }
 
-    /// Returns the path of the fallback file for the attribute. The path changes if the directory is recreated.
+    /// Returns the path of the file that is used if the attribute cannot be written. The path depends on the data
+    /// directory's inode, so a recreated directory starts without a record, as it would with the attribute.
     fn fallback_path(&self, workload: &Name, root: &DataRoot, directory: Option<&Path>) -> PathBuf {
         let about = directory.and_then(|directory| fs::metadata(directory).ok());
         let identity = format!("{root} {:?}", about.map(|about| about.ino()));

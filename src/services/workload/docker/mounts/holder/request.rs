@@ -1,5 +1,5 @@
-//! Builds the requests that create a holder. They differ because Docker and Podman exempt different containers from
-//! pruning.
+//! Builds the requests that create a holder, the container that protects volumes from pruning. Docker and Podman need
+//! different requests, because they exempt different containers from pruning.
 
 use std::{collections::BTreeSet, path::Path};
 
@@ -10,18 +10,20 @@ use crate::workload::docker::names::{EPOCH, HOLDER, Names, OWNER, WORKLOAD};
 /// The host directories that the host's `sleep` needs to run.
 const PROGRAM_DIRECTORIES: [&str; 4] = ["/bin", "/lib", "/lib64", "/usr"];
 
-/// Returns a holder's labels. Release 0.3.0 would treat a holder as another user of the data and stop making copies.
-/// The workload and epoch labels make a node that is downgraded to that release remove the holder as a leftover
-/// replica.
+/// Returns a holder's labels. The workload and epoch labels are for a node that is downgraded to release 0.3.0. That
+/// release would treat the holder as another user of the data and stop making copies. With these labels, it instead
+/// sees a leftover replica and removes it.
 fn labels(names: &Names) -> Value {
     json!({ OWNER: names.owner(), HOLDER: "true", WORKLOAD: "postroad-volumes", EPOCH: "1" })
 }
 
-/// Docker only spares running containers, so the holder runs the host's `sleep` without any privileges. Docker restarts
-/// the holder before it serves its first request, even if the node is down.
+/// Builds the request for Docker. Docker prunes any container that is not running, so the holder runs the host's
+/// `sleep`, without any privileges. When Docker restarts, it starts the holder before it serves any request, so the
+/// volumes stay protected even if the node is down.
 pub(super) fn for_docker(names: &Names, image: &str, volumes: &BTreeSet<String>) -> Value {
-    // If a volume was just removed, Docker would create an empty replacement and the workload would start on it. Docker
-    // reads driver options only when it creates a volume, so an unknown option prevents this.
+    // If a volume was just removed, Docker would create an empty replacement, and the workload would start without its
+    // data. The made-up driver option prevents that: Docker ignores it for an existing volume, but fails on it when it
+    // tries to create one.
     let options = json!({ "NoCopy": true, "DriverConfig": { "Name": "local", "Options": { "must-exist": "true" } } });
     let mut mounts = Vec::new();
     for volume in volumes {
@@ -42,7 +44,7 @@ pub(super) fn for_docker(names: &Names, image: &str, volumes: &BTreeSet<String>)
         "Image": image,
         "Cmd": ["/bin/sleep", "2147483647"],
         "User": "65534:65534",
-        // A container's first process ignores SIGTERM unless it has a handler, which would delay every shutdown.
+        // Use SIGKILL, because PID 1 ignores SIGTERM unless it has a handler. That would delay every shutdown.
         "StopSignal": "SIGKILL",
         "Labels": labels(names),
         "HostConfig": {
@@ -58,7 +60,8 @@ pub(super) fn for_docker(names: &Names, image: &str, volumes: &BTreeSet<String>)
     })
 }
 
-/// Podman starts nothing after a reboot. However, it never prunes a container in a pod, or a pod that has never run.
+/// Builds the request for the holder's pod. A running holder would not work on Podman, which does not restart it after
+/// a reboot. However, Podman never prunes a container in a pod, or a pod that has never run.
 pub(super) fn pod(name: &str) -> Value {
     json!({ "name": name, "no_infra": true })
 }
