@@ -1,4 +1,4 @@
-//! Builds the advice on how to make a lease survive the loss of the control nodes (AV-50).
+//! Builds the hint that explains how a lease can survive the loss of the control nodes (AV-50).
 
 use postroad_cluster::workload::limits::VOTERS_MIN;
 
@@ -8,7 +8,8 @@ use super::View;
 const RELAYS_NEEDED: usize = VOTERS_MIN / 2 + 1;
 
 impl View<'_> {
-    /// `setup` and `node add` make every host after the third a plain node, so the advice starts with those nodes.
+    /// Suggests how to get enough voters outside the control nodes. It proposes turning plain nodes into relays before
+    /// adding hosts, because `setup` and `node add` make every host after the third a plain node.
     pub(super) fn hint_to_move_voters(&self) -> String {
         if self.planner.could_vote_without_control() {
             return "other relays will vote on its lease within minutes, provided that its node can reach them all"
