@@ -40,7 +40,7 @@ use self::route::{Route, RouteOptions};
 use super::{contexts::saved::SavedContext, from_console, passphrase, service::advice::Advice};
 use crate::boot;
 
-const HEADING: &str = "Flags of every command";
+const HEADING: &str = "Global flags";
 
 /// The global flags.
 #[derive(Clone, Debug, Default, Args)]

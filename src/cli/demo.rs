@@ -21,7 +21,7 @@ const FLOWS: u64 = if demo::IS_DEBUG_BUILD { 10 } else { 50 };
                         It shows these scenarios, with small mock servers in place of real databases:\n\
                         \x20 - The Raft leader is killed, and a new one is elected.\n\
                         \x20 - A link survives the loss of its relay.\n\
-                        \x20 - The nodes detect a blocked server by vote.\n\
+                        \x20 - The nodes vote to mark a blocked server as down.\n\
                         \x20 - A workload fails over, and a bad deploy is rolled back.\n\
                         \x20 - Writes follow a database's new primary.\n\
                         \x20 - A new version of a media table is activated.\n\

@@ -21,7 +21,7 @@ use serde_json::json;
 
 use super::Context;
 
-/// Publish the media balancers' table and show which version each balancer uses
+/// Publish the media routing table and show which version each balancer uses
 #[derive(Debug, Args)]
 #[command(alias = "agent")]
 #[command(after_help = "Example: postroad media status\n\n\

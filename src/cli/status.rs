@@ -50,7 +50,7 @@ const WITHOUT_LEADER: &str = "The leader is not responding. This is the node's o
                         \x20 at risk   Everything works, but one more failure could interrupt service.\n\
                         \x20 degraded  A component is broken, but the rest works without it.\n\
                         \x20 failing   Something is not working.\n\n\
-                        The workloads follow with their nodes and addresses, and then each problem with a \
+                        It then lists the workloads with their nodes and addresses, and each problem with a \
                         recommended command. A lost host counts as one problem. The last line shows whether the \
                         cluster would survive the loss of a host. --json includes all problems and figures.\n\n\
                         Exit status for monitoring: 0 ok or at risk, 1 degraded or failing, 4 no node is running on \

@@ -325,8 +325,8 @@ enum Verb {
     Disable {
         /// The workload's name
         workload: Name,
-        /// The node to keep the workload on [default: the node with its data or its original, otherwise a node that
-        /// runs it]
+        /// The node to keep the workload on [default: the node with its data or its adopted container, otherwise a
+        /// node that runs it]
         #[arg(long, value_name = "NODE")]
         on: Option<String>,
         /// Do not ask for confirmation

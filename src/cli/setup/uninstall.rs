@@ -40,7 +40,7 @@ const DESTROYED_NOTICE: &str = "The cluster is destroyed, including its ingress,
 const KEPT_NOTICE: &str = "No volumes, data copies or backups are deleted. Docker, /etc/postroad and the data \
                            directory with its mounts/ remain on each host.";
 
-/// Remove Postroad from all hosts of a cluster, and hand its projects to Compose
+/// Remove Postroad from all hosts of a cluster, and leave its projects running under Docker Compose
 #[derive(Debug, Args)]
 #[command(after_help = "Example: postroad uninstall harbour\n\n\
                         The command inspects each host over SSH, shows what keeps running and what is lost, and \

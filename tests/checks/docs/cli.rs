@@ -9,9 +9,9 @@ use super::page::{Page, anchor, prose, sentence};
 const EXIT_STATUSES: [(Kind, &str); 5] = [
     (Kind::Failed, "The command failed. For `postroad status`, something is broken."),
     (Kind::Usage, "The command line is invalid."),
-    (Kind::Refused, "A rule forbids the request, or the thing that it names does not exist."),
+    (Kind::Refused, "The request was rejected, or the resource was not found."),
     (Kind::Unreachable, "The node, the control plane or another peer cannot be reached."),
-    (Kind::TimedOut, "There was no answer in time. A change may or may not have been made."),
+    (Kind::TimedOut, "The request timed out. A change may or may not have been made."),
 ];
 
 fn visible(command: &Command) -> impl Iterator<Item = &Command> {
@@ -111,11 +111,11 @@ fn command_reference_is_up_to_date() {
     root.build();
     let mut page = Page::new("Command reference", "the program's own help");
     page.paragraph(
-        "Every command prints its part of this page with `--help`. `postroad --version` prints the release. \
+        "Run any command with `--help` to see the same text. `postroad --version` prints the version. \
          [Postroad in scripts](../scripts.md) describes the JSON output.",
     );
     list(&mut page, &root);
-    page.heading(2, "Flags of every command");
+    page.heading(2, "Global flags");
     arguments(&mut page, &root, true);
     page.heading(2, "Exit statuses");
     let failures = EXIT_STATUSES.map(|(kind, meaning)| [kind.exit_status().to_string(), meaning.to_owned()]);

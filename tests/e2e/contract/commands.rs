@@ -75,7 +75,7 @@ fn of_help(program: &Program, words: &[&str], found: &mut Lines) {
                     of_help(program, &parts[..1], found);
                 }
                 "Arguments" => add_argument(&format!("{name} argument {}", at + 1), true, &values, None, found),
-                "Flags of every command" if !words.is_empty() => {}
+                "Global flags" if !words.is_empty() => {}
                 _ if flags.contains(&"--help") => {}
                 _ => {
                     for flag in flags {

@@ -165,7 +165,7 @@ impl Launch<'_, '_> {
                 (None, _) => Ok(()),
             };
             if let Err(reason) = held {
-                unheld = Some(format!("the keeper cannot hold {}: {reason}", called(container)));
+                unheld = Some(format!("the keeper cannot supervise {}: {reason}", called(container)));
             }
         }
         Ok((containers, unheld))

@@ -117,7 +117,7 @@ pub(super) async fn open(
 enum HoldError {
     #[error(transparent)]
     Inspect(#[from] crate::ports::engine::EngineError),
-    #[error("its keeper cannot hold it: {0}")]
+    #[error("its keeper cannot supervise it: {0}")]
     Keeper(String),
 }
 

@@ -285,7 +285,9 @@ impl<'a, 'b> ProjectLoop<'a, 'b> {
                 Ok(()) => {
                     self.held.insert(container.id.clone(), held);
                 }
-                Err(why) => failure = Some(format!("the keeper cannot hold its service {}: {why}", container.service)),
+                Err(why) => {
+                    failure = Some(format!("the keeper cannot supervise its service {}: {why}", container.service))
+                }
             }
         }
         let since = match self.hold {

@@ -95,7 +95,7 @@ fn no_replica_starts_while_a_container_is_outside_its_keepers_control() {
             planner.reports.get(&world.hosts[A].id?)?.report.conditions.get(&api())?.failure.clone()
         };
         let is_reported =
-            || failure().is_some_and(|failure| failure.reason.starts_with("the keeper cannot hold its container"));
+            || failure().is_some_and(|failure| failure.reason.starts_with("the keeper cannot supervise its container"));
         expect(&world, "the leader receives the reason", 10, is_reported).await;
         assert_invariants(&world);
     });
