@@ -1,6 +1,8 @@
 //! Handlers that change a node's role. Each request performs the next step that is missing from the cluster state. The
 //! handlers are therefore stateless, and any control node can resume the change.
 
+use std::time::Duration;
+
 use postroad_actors::control::{role, secret_keys};
 use postroad_api::endpoint;
 use postroad_cluster::{
@@ -16,6 +18,7 @@ use postroad_host::{api::exchange, output::errors::Failure, system::handover::wo
 use postroad_trust::ControlKeys;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
+use tokio::time::sleep;
 
 use super::{
     ApiResult, ApiState,
@@ -33,6 +36,11 @@ pub(super) const ROUTES: &[Route] = &[
 
 /// The tag of the reload that switches a node to its new role.
 pub const ROLE_RELOAD: &str = "role";
+
+/// How many times the relay port must be found busy before a role change is rejected. Each check binds it, and the
+/// socket can briefly outlive the check, for example in a child process that was forked at that moment.
+const PORT_CHECKS: u32 = 5;
+const PORT_CHECK_INTERVAL: Duration = Duration::from_millis(250);
 
 /// The progress of a role change, as reported by the node itself.
 #[derive(Serialize, Deserialize)]
@@ -195,7 +203,7 @@ impl ApiState {
         let needs_port = wanted.role != Role::Node && self.node.role() == Role::Node && is_plain();
         // The new role may arrive during the check. The node then binds the port itself and reports any error.
         if needs_port
-            && let Err(reason) = role::check_port(me)
+            && let Err(reason) = self.check_relay_port().await
             && is_plain()
         {
             let message = format!("{} cannot listen for other nodes: {reason}", me.name);
@@ -217,6 +225,16 @@ impl ApiState {
             }
         }
         Ok(data(progress))
+    }
+
+    async fn check_relay_port(&self) -> Result<(), String> {
+        for _ in 1..PORT_CHECKS {
+            if role::check_port(self.context()).is_ok() {
+                return Ok(());
+            }
+            sleep(PORT_CHECK_INTERVAL).await;
+        }
+        role::check_port(self.context())
     }
 
     fn role_change_status(&self) -> RoleChangeStatus {
