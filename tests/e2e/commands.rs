@@ -230,9 +230,11 @@ fn drains(hosts: &mut Hosts, listen: SocketAddr) {
         let carries = circuits.into_iter().filter(|circuit| circuit["flows"] == 1);
         carries.filter_map(|circuit| Some(circuit["relay_name"].as_str()?.to_owned())).collect::<Vec<_>>()
     };
-    let carrier = carriers(&hosts.until(1, "status", |status| !carriers(status).is_empty())).remove(0);
-    // The dialling end reports the circuit, which may be newer than its last report.
-    hosts.until(0, &format!("relay show {carrier}"), |shown| {
+    // The leader learns about the circuit from a later report, and the circuit may move to a nearer relay meanwhile.
+    let mut carrier = String::new();
+    eventually("the leader knows which relay carries the connection", || {
+        carrier = carriers(&hosts.until(1, "status", |status| !carriers(status).is_empty())).remove(0);
+        let shown = hosts.until(0, &format!("relay show {carrier}"), |_| true);
         shown["carries"].as_array().is_some_and(|all| all.iter().any(|circuit| circuit["flows"] == 1))
     });
     let drained = hosts.cli(0, &format!("relay drain {carrier}")).done();
