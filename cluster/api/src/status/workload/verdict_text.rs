@@ -182,8 +182,11 @@ impl WorkloadStatus {
             Reason::TooFewVoters { .. } => {
                 let hosts = self.verdict.iter().flat_map(|verdict| &verdict.hosts);
                 let places: Vec<&str> = hosts.filter(|host| host.ends_lease()).map(Forecast::place).collect();
-                let any = if places.len() > 1 { "any of " } else { "" };
-                format!("its lease loses quorum if {any}{} fails", some(places))
+                if places.len() > 1 {
+                    format!("its lease quorum needs all of {}", some(places))
+                } else {
+                    format!("its lease loses quorum if {place} fails")
+                }
             }
             Reason::TooFewControlNodes { .. } => format!("control plane loses quorum if {place} fails"),
             Reason::NoIngress { .. } => format!("only {place} serves its URL"),
