@@ -41,7 +41,7 @@ fn render(why: &Explanation, query: &Query) -> Markup {
         @if let Some(relay) = &why.relay { p.now { (relay) } }
         @if !why.assignment.is_empty() { (section(&grid::explain::assignment(why), query)) }
         @if !why.relay_loss.is_empty() { (section(&grid::explain::relay_loss(why, query.get("relay")), query)) }
-        @if let Some(moves) = grid::timeline::rebalances(why) { (section(&moves, query)) }
+        @if let Some(moves) = grid::timeline::rebalances(why) { (section(&moves.class("traffic"), query)) }
         @if why.circuits.is_empty() {
             p.empty { "No circuit matches. Two nodes have a circuit only while they share a link." }
         }

@@ -34,7 +34,7 @@ fn render(topology: &Topology, query: &Query) -> Markup {
             }
         }
         div.columns {
-            (section(&grid::topology::circuits(&topology.threads, &topology.names()), query))
+            (section(&grid::topology::circuits(&topology.threads, &topology.names()).class("traffic"), query))
             (section(&grid::topology::sessions(topology), query))
         }
     }
