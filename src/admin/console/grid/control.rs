@@ -114,7 +114,7 @@ pub fn members(page: &Group) -> Grid {
         .wide(">committed", |voter| own(voter, |own| own.committed))
         .column(">applied", |voter| own(voter, |own| own.applied))
         .wide(">snapshot", |voter| if_any(voter, |own| own.snapshot))
-        .wide(">removed up to", |voter| if_any(voter, |own| own.purged))
+        .wide(">compacted up to", |voter| if_any(voter, |own| own.purged))
         .column(">last reply", |voter| last_response_cell(voter.silent_ms))
         .wide("certified", |voter| if voter.certified { cell("yes") } else { cell("no").style(CellStyle::Warn) })
         .rows(|voter, row| {
@@ -152,11 +152,11 @@ pub fn policies(page: &Group) -> Grid {
         .wide(">issued", |policy| cell(policy.issued.map(time)).dim())
         .column(">lease expires", |policy| policy.lease_ends.map_or_else(|| cell("none").dim(), ends))
         .column(">certificate expires", |policy| ends(policy.certificate_expires))
-        .wide(">renews", |policy| {
+        .wide(">certificate renews", |policy| {
             let failed = cell(policy.certificate_failure.as_ref().map(|_| " failed")).style(CellStyle::Bad);
             time(policy.certificate_renews).dim().and(failed).tooltip(policy.certificate_failure.clone())
         })
-        .wide(">clock", |policy| match policy.clock_ms.unsigned_abs() {
+        .wide(">clock skew", |policy| match policy.clock_ms.unsigned_abs() {
             0..=SKEW_MS => cell("·").dim(),
             ms => {
                 let sign = if policy.clock_ms < 0 { '−' } else { '+' };

@@ -77,7 +77,7 @@ pub fn circuit(circuit: &CircuitExplanation) -> Grid {
     Grid::new(cell(format!("{} → {}", circuit.node, circuit.peer)).and(carried))
         .lines([note(circuit)])
         .of(&circuit.choices)
-        .column("relay", |choice| cell(&choice.relay).and(choice.carries.then(|| Cell::star("carries"))))
+        .column("relay", |choice| cell(&choice.relay).and(choice.carries.then(|| Cell::star("in use"))))
         .column("usable", |choice| {
             if choice.candidate {
                 State::Good.named("yes")

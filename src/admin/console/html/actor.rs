@@ -95,7 +95,9 @@ fn now(actor: &ActorView, query: &Query) -> Markup {
 fn numbers(actor: &ActorView) -> Markup {
     html! {
         dl.figures.small {
-            div { dt { "waiting" } dd { (nonzero(actor.depth as u64)) small { " at most " (format::count(actor.depth_max as u64)) } } }
+            div { dt { "waiting" } dd {
+                (format::count(actor.depth as u64)) small { " peak " (format::count(actor.depth_max as u64)) }
+            } }
             div { dt { "wait p50, p99" } dd {
                 @if actor.events_per_second > 0.0 { (microseconds(actor.wait_p50_us)) small { " " (microseconds(actor.wait_p99_us)) } } @else { "·" }
             } }
@@ -105,7 +107,7 @@ fn numbers(actor: &ActorView) -> Markup {
             div { dt { "handled" } dd { (format::count(actor.handled)) } }
             div { dt { "rejected" } dd.(if actor.refused > 0 { "warn" } else { "" }) { (nonzero(actor.refused)) } }
             div { dt { "replaced" } dd { (nonzero(actor.replaced)) } }
-            div { dt { "tasks, timers, callers" } dd { (actor.tasks) small { " " (actor.timers) " " (actor.askers) } } }
+            div { dt { "tasks, timers, callers" } dd { (actor.tasks) ", " (actor.timers) ", " (actor.askers) } }
             div { dt { "restarts" } dd.(if actor.restarts > 0 { "warn" } else { "" }) { (nonzero(actor.restarts)) } }
         }
     }

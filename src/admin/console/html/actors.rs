@@ -32,8 +32,13 @@ pub const PAGE: Page = Page {
     ..Page::EMPTY
 };
 
-const STATES: [(&str, &str); 5] =
-    [("", "all"), ("busy", "busy"), ("waiting", "with waiting events"), ("restarted", "restarted"), ("down", "down")];
+const STATES: [(&str, &str); 5] = [
+    ("", "all states"),
+    ("busy", "busy"),
+    ("waiting", "with waiting events"),
+    ("restarted", "restarted"),
+    ("down", "down"),
+];
 
 fn render(page: &Actors, query: &Query) -> Markup {
     html! {

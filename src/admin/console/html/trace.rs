@@ -30,7 +30,7 @@ fn render(page: &Trace, query: &Query) -> Markup {
         div.head {
             h1 { "Trace " code { (page.id) } small { (page.describe()) } }
             form role="search" action="/trace" {
-                input type="search" name="id" placeholder="Another trace" aria-label="Trace" autocomplete="off";
+                input type="search" name="id" placeholder="Trace ID" aria-label="Trace" autocomplete="off";
                 button { "Follow" }
             }
         }

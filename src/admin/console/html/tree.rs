@@ -37,8 +37,10 @@ fn render(tree: &Tree, query: &Query) -> Markup {
                 @if let Some(found) = tree.found { span.muted { (format::count(found as u64)) " found" } }
             }
             p.actions {
-                a href=(query.with("open", &expand_all_query(tree)).with("q", "").address("/tree")) { "Open all shown" }
-                a href=(query.with("open", "").with("q", "").address("/tree")) { "Close" }
+                a href=(query.with("open", &expand_all_query(tree)).with("q", "").address("/tree")) {
+                    "Expand one level"
+                }
+                a href=(query.with("open", "").with("q", "").address("/tree")) { "Reset view" }
             }
         }
         @if tree.branches.is_empty() {

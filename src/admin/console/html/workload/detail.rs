@@ -219,7 +219,7 @@ fn addresses(status: &WorkloadStatus) -> Markup {
                     @if !nodes.is_empty() { small { " on " (some(nodes)) } }
                 }
             }
-            @if status.addresses.is_empty() { li.muted { "It has no address." } }
+            @if status.addresses.is_empty() { li.muted { "This workload has no address." } }
             @for (node, why) in &status.closed { li.warn { "Not on " (node) " now: " (why) } }
         }
     }
