@@ -358,7 +358,7 @@ b (b:443): unreachable for 4 min
   cause   2 of 3 do not reach it
   outlook it ends once probers reach it 2 times in a row
   node    b: no data, because the agent is not responding
-  host    load 340 %, 100 B of 900 B memory free [stale: 4 min old]
+  host    load 3.40 per core, 100 B of 900 B memory free [stale: 4 min old]
   routes  web: clients are sent to other servers for now
 
 Not reached by 1 of 2, over tls:

@@ -41,7 +41,8 @@ pub fn describe_host(host: &HostReport) -> (String, Option<String>) {
     let free = bytes(host.figures.memory_free_bytes);
     let all = bytes(host.figures.memory_bytes);
     let badge = host.stale.then(|| format!("stale: {} old", duration(Duration::from_millis(host.age_ms))));
-    (format!("load {} %, {free} of {all} memory free", host.figures.load_percent), badge)
+    let load = f64::from(host.figures.load_percent) / 100.0;
+    (format!("load {load:.2} per core, {free} of {all} memory free"), badge)
 }
 
 /// Like [`describe_host`], but returns a single line.

@@ -258,7 +258,7 @@ mod tests {
             "too few to judge do not reach it: fra-4",
             "id=\"prober-nyc-3\"",
             " for 12 min",
-            "load 340 %",
+            "load 3.40 per core",
             "<span class=\"tag\">stale: 12 min old</span>",
         ] {
             assert!(text.contains(part), "{part} is not in\n{text}");
