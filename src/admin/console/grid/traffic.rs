@@ -137,7 +137,7 @@ pub fn addresses(page: &Addresses) -> Grid {
         })
         .column("state", |address| condition_cell(address.state))
         .column("node", |address| node(&address.node))
-        .column("leads to", |address| match &address.redirect {
+        .column("target", |address| match &address.redirect {
             Some(to) => cell("redirect ").dim().and(to),
             None => cell(format!("{} ", address.kind))
                 .dim()
@@ -206,7 +206,7 @@ pub fn balancers(page: &Balancers) -> Grid {
                 balancer.listens.iter().map(|listener| cell(listener.port.as_ref().map(port)).and(&listener.address)),
             )
         })
-        .column("sends", routing)
+        .column("routing", routing)
         .column(">connections", |balancer| balancer.connections.map(nonzero))
         .wide("reason", |balancer| cell(balancer.why.as_ref()).layout(Layout::Wrap))
         .rows(|balancer, row| {
