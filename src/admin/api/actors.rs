@@ -15,6 +15,7 @@ use crate::model::{
     actor::{self, Facts},
     actors,
     query::decode,
+    trace::subject_of,
     tree,
 };
 
@@ -51,14 +52,24 @@ impl ApiState {
         let directory = &self.context().registry;
         let query = &call.filters();
         let history = |path: &str| directory.view(path).map(|view| view.history).unwrap_or_default();
-        Ok(data(tree::tree(self.context().name.as_str(), &self.rows(actors::window(query)), query, history)))
+        let mut page = tree::tree(self.context().name.as_str(), &self.rows(actors::window(query)), query, history);
+        let names = self.local_names();
+        for branch in &mut page.branches {
+            branch.subject = subject_of(&branch.path, &names);
+        }
+        Ok(data(page))
     }
 
     async fn actors_page(&self, call: &ApiRequest) -> ApiResult {
         let directory = &self.context().registry;
         let query = &call.filters();
         let seconds = |path: &str| directory.view(path).map(|view| view.seconds).unwrap_or_default();
-        Ok(data(actors::actors(self.context().name.as_str(), &self.rows(actors::window(query)), query, seconds)))
+        let mut page = actors::actors(self.context().name.as_str(), &self.rows(actors::window(query)), query, seconds);
+        let names = self.local_names();
+        for row in &mut page.rows {
+            row.subject = subject_of(&row.actor.path, &names);
+        }
+        Ok(data(page))
     }
 
     async fn actor_page(&self, call: &ApiRequest) -> ApiResult {

@@ -25,6 +25,9 @@ pub struct Row {
     pub actor: ActorRow,
     /// The number of messages that it handled in each recent second, oldest first.
     pub seconds: Vec<u32>,
+    /// The name of the node or link that the path identifies by its ID.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub subject: Option<String>,
 }
 
 /// The model for the Actors page.
@@ -107,7 +110,8 @@ pub fn actors(node: &str, all: &[ActorRow], query: &Query, seconds: impl Fn(&str
         rows.select_nth_unstable_by(end - 1, by);
     }
     rows[..end].stable_sort_by(by);
-    let shown = rows[first..end].iter().map(|row| Row { actor: (*row).clone(), seconds: seconds(&row.path) });
+    let shown =
+        rows[first..end].iter().map(|row| Row { actor: (*row).clone(), seconds: seconds(&row.path), subject: None });
     Actors {
         node: node.to_owned(),
         sort: sort.to_owned(),

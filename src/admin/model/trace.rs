@@ -51,17 +51,23 @@ pub struct TraceSpan {
     pub sender_name: Option<String>,
 }
 
-/// Replaces the last segment of an actor's path if it is an ID with a known name. `names` maps `n3` to a node's name,
-/// and `link-7` to a link's name.
-fn named_path(path: &str, names: &BTreeMap<String, String>) -> Option<String> {
+/// The name of the node or link whose ID ends an actor's path. `names` maps `n3` to a node's name, and `link-7` to a
+/// link's name.
+pub(crate) fn subject_of(path: &str, names: &BTreeMap<String, String>) -> Option<String> {
     let (supervisor, id) = path.rsplit_once('/')?;
     let name = match supervisor {
         "node/links" => names.get(id),
         "node/peers" => names.get(&format!("n{}", id.strip_prefix("peer-")?)),
         "node/sessions" => names.get(&format!("n{}", id.strip_prefix("relay-")?)),
         _ => None,
-    }?;
-    Some(format!("{supervisor}/{name}"))
+    };
+    name.cloned()
+}
+
+/// Replaces the last segment of an actor's path if it is an ID with a known name.
+fn named_path(path: &str, names: &BTreeMap<String, String>) -> Option<String> {
+    let (supervisor, _) = path.rsplit_once('/')?;
+    Some(format!("{supervisor}/{}", subject_of(path, names)?))
 }
 
 impl TraceSpan {

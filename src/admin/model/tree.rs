@@ -51,6 +51,9 @@ pub struct Branch {
     pub path: String,
     /// The last part of its path.
     pub name: String,
+    /// The name of the node or link that the path identifies by its ID.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub subject: Option<String>,
     /// Its depth in the tree.
     pub level: usize,
     /// The name of its behavior.
@@ -173,6 +176,7 @@ pub fn tree(node: &str, rows: &[ActorRow], query: &Query, history: impl Fn(&str)
         branches.push(Branch {
             path: row.path.to_string(),
             name: row.path.rsplit('/').next().unwrap_or_default().to_owned(),
+            subject: None,
             level,
             kind: row.kind.to_string(),
             status: row.status,

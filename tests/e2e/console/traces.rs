@@ -70,6 +70,11 @@ pub(super) fn followed(fleet: &DemoFleet, console: &str) -> String {
         let ping = json(console, &format!("/trace/{}", pong["trace"].as_str().unwrap()));
         ping["data"]["nodes"] == serde_json::json!(["web", "control-1"])
     });
+    for (page, list) in [("actors", "rows"), ("tree", "branches")] {
+        let shown = json(console, &format!("/{page}?node=web&q=relay-1"));
+        let session = shown["data"][list].as_array().unwrap().iter().find(|row| row["path"] == "node/sessions/relay-1");
+        assert_eq!(session.unwrap()["subject"], "control-1", "the {page} page should name the relay");
+    }
     assert_eq!(fleet.run("db", &["trace", "0000000000000001"])["data"]["steps"], Value::Array(Vec::new()));
     let (status, _, _) = request(console, "GET", "/trace/none", "Accept: application/json\r\n");
     assert_eq!(status, 400);

@@ -64,7 +64,7 @@ impl ApiState {
     }
 
     /// The names of the nodes and links in this node's snapshot, by ID. The links of workloads exist only in snapshots.
-    fn local_names(&self) -> BTreeMap<String, String> {
+    pub(in crate::api) fn local_names(&self) -> BTreeMap<String, String> {
         let context = self.context();
         let mut names = BTreeMap::from([(context.me.to_string(), context.name.to_string())]);
         if let Some(snapshot) = context.snapshot() {

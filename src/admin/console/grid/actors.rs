@@ -61,14 +61,22 @@ fn restart_count(restarts: u64) -> Cell {
     cell(nonzero(restarts)).style_if(restarts > 0, CellStyle::Warn)
 }
 
+/// The name that follows a path which ends in the ID of a node or link. The path stays, because commands take it.
+fn subject(name: Option<&String>) -> Cell {
+    cell(name.map(|name| format!(" ({name})")))
+}
+
 /// The list of actors.
 pub fn actors(page: &Actors) -> Grid {
     let title =
         format!("{}: {} of {} actors, by {}, over {} s", page.node, page.found, page.total, page.sort, page.window);
     let order = (page.sort.as_str(), page.ascending);
     Grid::new(title)
-        .of(page.rows.iter().map(|row| (&row.actor, &row.seconds)))
-        .column("actor", |(actor, _)| cell(&*actor.path).to(Target::Actor(actor.path.to_string())).layout(Layout::Path))
+        .of(page.rows.iter().map(|row| (&row.actor, row)))
+        .column("actor", |(actor, row)| {
+            let path = cell(&*actor.path).to(Target::Actor(actor.path.to_string()));
+            path.and(subject(row.subject.as_ref())).layout(Layout::Path)
+        })
         .sorts("path", order)
         .column("behavior", |(actor, _)| cell(&*actor.kind).dim())
         .column("state", |(actor, _)| match actor.busy_for_ms.filter(|ms| *ms >= STUCK_MS) {
@@ -86,7 +94,7 @@ pub fn actors(page: &Actors) -> Grid {
         .sorts("wait", order)
         .column(">turns/s", |(actor, _)| rate(actor.rate))
         .sorts("rate", order)
-        .column("last minute", |(_, seconds)| Cell::sparkline(seconds))
+        .column("last minute", |(_, row)| Cell::sparkline(&row.seconds))
         .column(">busy %", |(actor, _)| percent(actor.busy_share))
         .sorts("busy", order)
         .wide("", |(actor, _)| {
@@ -117,6 +125,7 @@ pub fn tree(page: &Tree, query: &Query, now: WallTime) -> Grid {
                 .narrow()
                 .and(handle.to(open.map(|_| Target::Page("/tree".to_owned(), page.toggled(branch, query)))))
                 .and(cell(&branch.name).to(Target::Actor(branch.path.clone())))
+                .and(subject(branch.subject.as_ref()))
                 .layout(Layout::Branch(branch.level))
         })
         .column("behavior", |branch| cell(&branch.kind).dim())
