@@ -47,10 +47,9 @@ impl ApiState {
             return Ok(page);
         }
         let alerts = self.alerts()?;
-        let warning = alerts
-            .integrations
-            .is_none()
-            .then_some("failed deliveries are not shown, because the leader did not respond");
+        // A leader that has lost quorum still has a notifier, but cannot open or resolve alerts.
+        let has_leader = self.consensus()?.leader().is_some();
+        let warning = stale_list_warning(has_leader, alerts.integrations.is_some());
         Ok(endpoint::ALERTS_PAGE.answer(&alerts).warn(warning.map(str::to_owned)))
     }
 
@@ -77,5 +76,35 @@ impl ApiState {
                 .hint("Set up alerts from your own machine: postroad alert set"));
         }
         Ok(endpoint::ALERT_TEST.answer(&tests))
+    }
+}
+
+/// Explains why the list of alerts is not current, if it is not. Only the leader knows which problems have cleared.
+const fn stale_list_warning(has_leader: bool, is_from_leader: bool) -> Option<&'static str> {
+    match (has_leader, is_from_leader) {
+        (false, _) => Some(
+            "this list is not current, because the cluster has no leader. No alerts are sent or resolved until a \
+             quorum of control nodes elects one. For the current state: postroad status",
+        ),
+        (true, false) => Some(
+            "this list may show cleared alerts as active and omits failed deliveries, because the leader did not \
+             respond. For the current state: postroad status",
+        ),
+        (true, true) => None,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::stale_list_warning;
+
+    #[test]
+    fn list_has_a_warning_unless_it_comes_from_a_leader_with_quorum() {
+        for (has_leader, is_from_leader) in [(false, true), (false, false), (true, false)] {
+            let warning = stale_list_warning(has_leader, is_from_leader).unwrap();
+            assert!(warning.ends_with("postroad status"), "{warning}");
+            assert_eq!(warning.contains("no leader"), !has_leader, "{warning}");
+        }
+        assert_eq!(stale_list_warning(true, true), None);
     }
 }
