@@ -76,7 +76,13 @@ pub(super) fn details(outgoing: &OutgoingAlert) -> String {
         let was = was.map_or_else(String::new, |was| format!(", was {}", was.as_str()));
         let severity = problem.severity.as_str();
         let since = timestamp(problem.since);
-        lines.push(format!("{} ({severity}{was}, since {since}, {})", problem.message, problem.code));
+        lines.push(if message.kind == AlertKind::End {
+            // The problem ended some time before its alert was resolved, and that time is not recorded.
+            let times = format!("started {since}, ended before {}", timestamp(message.at));
+            format!("Resolved: {} (was {severity}, {times}, {})", problem.message, problem.code)
+        } else {
+            format!("{} ({severity}{was}, since {since}, {})", problem.message, problem.code)
+        });
         if message.kind == AlertKind::Begin {
             lines.push(format!("  {}", problem.hint));
             lines.extend(consequences(problem).iter().map(|line| format!("  {line}")));
@@ -166,6 +172,15 @@ pub(super) mod tests {
         let over = outgoing(AlertKind::End, &[(Severity::Degraded, None)]);
         assert_eq!(title(&over), "harbour: resolved: no node reaches relay fra-1");
         assert_eq!(title(&outgoing(AlertKind::Test, &[])), "harbour: test alert from ams-1, no action needed");
+    }
+
+    #[test]
+    fn resolved_alert_says_that_the_problem_has_ended() {
+        assert_eq!(
+            details(&outgoing(AlertKind::End, &[(Severity::Failing, None)])),
+            "Resolved: no node reaches relay fra-1 (was failing, started 2023-11-14T22:13:20Z, ended before \
+             2023-11-14T22:14:20Z, RELAY_UNREACHABLE)\nSent by ams-1 at 2023-11-14T22:14:20Z (ID harbour-812)"
+        );
     }
 
     #[test]
