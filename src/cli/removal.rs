@@ -49,7 +49,7 @@ impl<'a> Removal<'a> {
             // Scripts rely on this code whenever --yes is missing.
             Err(failure) => {
                 let Failure { message, hint, .. } = failure;
-                let message = format!("{} cannot be removed, even with --yes: {message}", self.subject);
+                let message = format!("{} cannot be removed: {message}", self.subject);
                 Err(Failure { hint, ..Failure::refused("NOT_CONFIRMED", message) })
             }
         }
