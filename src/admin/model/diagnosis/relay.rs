@@ -154,10 +154,15 @@ fn process(facts: &RelayFacts<'_>) -> Finding {
     match facts.own {
         Some(_) => facts.problem("ACTOR_DOWN").unwrap_or(Finding::Ok),
         None if answers => Finding::Ok,
-        None if facts.is_unresponsive => failed(
-            "no node can reach it, so its process or host is down or disconnected",
-            format!("On its host, run: postroad status. If its disk is lost: {}", facts.new_identity()),
-        ),
+        None if facts.is_unresponsive => {
+            // Re-enrolling requires a leader. Without one, the step about the lost quorum covers lost hosts.
+            let advice = if facts.has_leader {
+                format!("On its host, run: postroad status. If its disk is lost: {}", facts.new_identity())
+            } else {
+                "On its host, run: postroad status".to_owned()
+            };
+            failed("no node can reach it, so its process or host is down or disconnected", advice)
+        }
         None => Finding::Unknown,
     }
 }

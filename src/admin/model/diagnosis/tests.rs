@@ -242,3 +242,14 @@ fn stale_response_from_lost_relay_does_not_count_as_running() {
     let steps = diagnose(&overview).steps;
     assert!(steps[1].contains("its process or host is down"), "{steps:#?}");
 }
+
+#[test]
+fn lost_relay_gets_no_advice_about_its_disk_without_a_leader() {
+    let mut overview = fleet();
+    silence(&mut overview);
+    cut_all(&mut overview, "no answer");
+    assert!(diagnose(&overview).steps.join("\n").contains("If its disk is lost"));
+    overview.problems.push(problem("CONTROL_NO_LEADER", Severity::Failing, "there is no leader"));
+    let steps = diagnose(&overview).steps.join("\n");
+    assert!(steps.contains("On its host, run: postroad status") && !steps.contains("If its disk is lost"), "{steps}");
+}
