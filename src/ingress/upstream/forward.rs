@@ -64,7 +64,7 @@ impl Forwarder {
         head: &Parts,
         body: RequestBody,
         interims: &Interims,
-        record_attempt: impl FnMut(NodeId, u32) + Send,
+        mut record_attempt: impl FnMut(NodeId, u32) + Send,
     ) -> Forwarded {
         let wants_http2 = route.protocol == ReplicaProtocol::H2c || grpc::is_call(head);
         let is_http2 = wants_http2 && !head.headers.contains_key(header::UPGRADE);
@@ -85,9 +85,13 @@ impl Forwarder {
         };
         let send = move |connection, upload| self.send(connection, head, upload, interims, is_http2);
         let target = head.uri.path_and_query().map_or("", |target| target.as_str());
-        let watched = self.replicas.watch(route, request.method, target);
+        let mut watched = self.replicas.watch(route, request.method, target);
+        let note_try = |node: NodeId, tries: u32| {
+            watched.reached_replica();
+            record_attempt(node, tries);
+        };
         let forward::Forwarded { answer: response, node, tries } =
-            self.replicas.pass(&request, &mut upload, record_attempt, send).await;
+            self.replicas.pass(&request, &mut upload, note_try, send).await;
         match &response {
             Ok(response) => watched.responded(response.status().as_u16()),
             Err(Failure::Unreached(_)) => watched.failed(FailureSymptom::Unreached),

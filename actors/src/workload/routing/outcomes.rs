@@ -30,13 +30,22 @@ pub struct WatchedRequest<'a> {
     key: Option<Key>,
     page: Digest,
     began: MonotonicTime,
+    /// What to record if the client stops waiting.
+    if_abandoned: FailureSymptom,
 }
 
 impl<'a> WatchedRequest<'a> {
     /// `target` is the request's path and query.
     pub(super) fn new(routing: &'a Routing, route: &HttpRoute, method: &str, target: &str) -> Self {
         let key = Some((route.own, Some(route.address)));
-        Self { routing, key, page: Digest::page(method, target), began: routing.node.now() }
+        let page = Digest::page(method, target);
+        Self { routing, key, page, began: routing.node.now(), if_abandoned: FailureSymptom::Unreached }
+    }
+
+    /// Notes that the request has reached a replica, so that any further wait counts against the program.
+    #[doc(hidden)]
+    pub const fn reached_replica(&mut self) {
+        self.if_abandoned = FailureSymptom::NoResponse;
     }
 
     pub fn responded(mut self, status: u16) {
@@ -65,7 +74,7 @@ impl<'a> WatchedRequest<'a> {
 impl Drop for WatchedRequest<'_> {
     fn drop(&mut self) {
         if self.key.is_some() && self.routing.node.now().duration_since(self.began) >= ABANDONED_AFTER {
-            self.record_failure(FailureSymptom::NoResponse);
+            self.record_failure(self.if_abandoned);
         }
     }
 }

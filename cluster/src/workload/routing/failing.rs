@@ -286,7 +286,13 @@ impl AddressHistory {
             regressions: None,
             pages: [None; FAILING_PAGES_MAX],
         });
-        // If a passed check has discarded the earlier failures, the run starts over with this failure.
+        // A response ends an outage in which no replica was reached. That time must not count against the program.
+        if run.symptom == FailureSymptom::Unreached && matches!(symptom, FailureSymptom::Status(_)) {
+            run.failures = 0;
+            run.conclusive = 0;
+            run.has_failed_check = false;
+        }
+        // If the earlier failures were discarded, the run starts over with this failure.
         if run.failures == 0 {
             run.first = began;
         }
@@ -425,6 +431,8 @@ mod tests {
             ("a scanner gets 404 meanwhile", &[("!444", 8, false)]),
             ("clients stop waiting", &[("?", 27, false)]),
             ("one client waits for a replica", &[("u..............", 2, false)]),
+            ("the program keeps failing after its host is back", &[("u", 50, false), ("!", 27, false)]),
+            ("the program alternates between errors and crashes", &[("!u", 15, false)]),
             ("clients have given up", &[("!", 27, false), (".", 200, false)]),
         ] {
             assert!(is_failing(script), "{what}");
@@ -449,6 +457,7 @@ mod tests {
             ("a replica is reached again", &[("u", 100, false), ("+", 1, false)]),
             ("it recovers without clients", &[("!", 100, false), (".", 10, true)]),
             ("a scan continues after a host is back", &[("u", 50, false), ("5s4", 2, true)]),
+            ("the first errors after a host is back", &[("u", 50, false), ("5s4", 2, false)]),
             ("a scan continues after a short outage", &[("u", 10, false), ("5s4", 30, true)]),
             ("a scan continues after errors", &[("+", 1, true), ("!", 50, false), ("5s4", 4, true)]),
             ("a scan continues after a hang", &[("+", 1, true), ("?", 50, true), ("5s4", 4, true)]),
