@@ -286,7 +286,7 @@ impl<'a, 'b> ProjectLoop<'a, 'b> {
                     self.held.insert(container.id.clone(), held);
                 }
                 Err(why) => {
-                    failure = Some(format!("the keeper cannot supervise its service {}: {why}", container.service))
+                    failure = Some(format!("the keeper cannot supervise its service {}: {why}", container.service));
                 }
             }
         }
