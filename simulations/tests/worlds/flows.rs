@@ -125,10 +125,10 @@ fn connection_refused_by_target_resets_the_client() {
     });
 }
 
-// The data needs more than two seconds, which is longer than the fixed delay of a reset.
+// The data needs about five seconds: more than the fixed delay of a reset, and less than its wait for a confirmation.
 #[test]
 fn reset_does_not_overtake_data_on_a_slow_path() {
-    const BYTES: usize = 48 << 10;
+    const BYTES: usize = 28 << 10;
     run(|| async {
         let slow = PathCondition { bytes_per_second: 20_000, ..PathCondition::default() };
         let mut fleet = Fleet::new(4, slow, 1).await;
