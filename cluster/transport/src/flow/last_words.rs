@@ -49,13 +49,16 @@ impl ResetDelay {
         context: &mut Context<'_>,
         is_data_in_transit: impl FnOnce() -> bool,
     ) -> Poll<bool> {
+        // Ask for the confirmation during the fixed delay, so that it does not add a round trip.
+        let is_delayed = matches!(self.state, State::Holding(_) | State::AwaitingConfirmation(_));
+        let is_unconfirmed = is_delayed && is_data_in_transit();
         if let State::Holding(timer) = &mut self.state {
             ready!(timer.as_mut().poll(context));
             let deadline = self.clock.now().saturating_add(CONFIRMATION_TIMEOUT);
             self.state = State::AwaitingConfirmation(self.clock.sleep_until(deadline));
         }
         if let State::AwaitingConfirmation(timer) = &mut self.state {
-            if is_data_in_transit() {
+            if is_unconfirmed {
                 ready!(timer.as_mut().poll(context));
             }
             self.state = State::Reset;
