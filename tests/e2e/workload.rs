@@ -374,7 +374,7 @@ fn missing_program_is_reported() {
     assert_eq!(added.exit, 5, "{}", added.json);
     assert!(began.elapsed() < PATIENCE, "{}", added.json);
     // A replica without a port or health check counts as running during each brief start attempt.
-    hosts.until(0, "workload show api", |workload| workload["state"] == "down");
+    hosts.until(0, "workload show api", |shown| shown["status"]["state"] == "down");
     let status = hosts.until(0, "status", |status| status["problems"].to_string().contains("WORKLOAD_DOWN"));
     assert!(status["problems"].to_string().contains("could not run /srv/none: No such file"), "{status}");
 }
