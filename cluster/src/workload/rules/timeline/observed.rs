@@ -113,8 +113,10 @@ impl Recorder<'_> {
         }
         // Use the trace of the leader's placement, if there is one. Otherwise, the node started the replica on its own:
         // after an election, after a crash, or as a spare that the voters approved.
-        let placed = self.timeline.placement_traces.remove(&node).filter(|_| !self.record.has_lease());
-        let trace = placed.unwrap_or_else(|| takeover_trace(self.name, node, replica.epoch));
+        let trace = match self.timeline.placement_traces.remove(&node) {
+            Some(trace) if !self.record.has_lease() => trace,
+            _ => takeover_trace(self.name, node, replica.epoch),
+        };
         for index in explained {
             let known = &mut self.timeline.entries[index];
             known.to.clone_from(&name);
