@@ -15,7 +15,7 @@ use crate::id::{NodeId, Version};
 /// The minimum number of errors that fail a trial. Fewer errors could all come from one unlucky client.
 const ERRORS_MIN: u32 = 5;
 
-/// A trial fails only if its error rate exceeds that of the proven replicas by at least one in this many responses.
+/// A trial fails only if it has at least one more error per this many responses than the proven replicas have.
 /// Without this minimum, heavy traffic would make even a negligible difference statistically significant.
 const GROWTH_ONE_IN: u128 = 20;
 

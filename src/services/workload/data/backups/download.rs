@@ -243,8 +243,8 @@ impl SystemData {
         self.open_download(&data.workload, data.roots, paths).await
     }
 
-    /// Checks that the engine has those of the workload's images that are not in a registry. A backup from before the
-    /// last deploy does not provide them, because it contains the earlier images.
+    /// Checks that the engine has each workload image that cannot be pulled from a registry. A backup from before the
+    /// last deploy does not provide these images, because it contains the earlier ones.
     async fn check_own_images(&self, data: &DataRequest) -> Result<(), BackupError> {
         let Some(containers) = &data.program.containers else { return Ok(()) };
         let engine_failure = |reason: String| failure(BackupCause::Other, &reason, "Check the host's container engine");
