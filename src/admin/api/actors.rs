@@ -101,7 +101,9 @@ impl ApiState {
         } else if let Some(after) = facts.published.as_ref().and_then(|published| published.after) {
             facts.before = before(after);
         }
-        Ok(data(actor::actor(context.name.as_str(), context.clock.wall(), view, facts)))
+        let mut page = actor::actor(context.name.as_str(), context.clock.wall(), view, facts);
+        page.subject = subject_of(path, &self.local_names());
+        Ok(data(page))
     }
 
     async fn recording_page(&self, call: &ApiRequest) -> ApiResult {

@@ -61,6 +61,9 @@ pub struct Actor {
     /// When the page was built.
     pub now: WallTime,
     pub actor: ActorView,
+    /// The name of the node or link that the path identifies by its ID.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub subject: Option<String>,
     /// Which state is shown.
     pub shown: Shown,
     /// The age of the published state, in milliseconds.
@@ -107,6 +110,7 @@ pub fn actor(node: &str, now: WallTime, view: ActorView, facts: Facts) -> Actor 
         node: node.to_owned(),
         now,
         actor: view,
+        subject: None,
         shown,
         age_ms,
         state,

@@ -75,6 +75,7 @@ pub(super) fn followed(fleet: &DemoFleet, console: &str) -> String {
         let session = shown["data"][list].as_array().unwrap().iter().find(|row| row["path"] == "node/sessions/relay-1");
         assert_eq!(session.unwrap()["subject"], "control-1", "the {page} page should name the relay");
     }
+    assert_eq!(json(console, "/actor/node/sessions/relay-1?node=web")["data"]["subject"], "control-1");
     assert_eq!(fleet.run("db", &["trace", "0000000000000001"])["data"]["steps"], Value::Array(Vec::new()));
     let (status, _, _) = request(console, "GET", "/trace/none", "Accept: application/json\r\n");
     assert_eq!(status, 400);

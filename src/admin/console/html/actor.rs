@@ -41,7 +41,11 @@ fn render(page: &Actor, query: &Query) -> Markup {
     let actor = &page.actor;
     html! {
         div.head {
-            h1 { (trail(&actor.path, query)) small { (actor.kind) " on " (page.node) } }
+            h1 {
+                (trail(&actor.path, query))
+                @if let Some(name) = &page.subject { " (" (name) ")" }
+                small { (actor.kind) " on " (page.node) }
+            }
         }
         (now(actor, query))
         (numbers(actor))
