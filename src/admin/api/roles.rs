@@ -203,7 +203,7 @@ impl ApiState {
         let needs_port = wanted.role != Role::Node && self.node.role() == Role::Node && is_plain();
         // The new role may arrive during the check. The node then binds the port itself and reports any error.
         if needs_port
-            && let Err(reason) = self.check_relay_port().await
+            && let Err(reason) = check_with_retries(|| role::check_port(me)).await
             && is_plain()
         {
             let message = format!("{} cannot listen for other nodes: {reason}", me.name);
@@ -227,16 +227,6 @@ impl ApiState {
         Ok(data(progress))
     }
 
-    async fn check_relay_port(&self) -> Result<(), String> {
-        for _ in 1..PORT_CHECKS {
-            if role::check_port(self.context()).is_ok() {
-                return Ok(());
-            }
-            sleep(PORT_CHECK_INTERVAL).await;
-        }
-        role::check_port(self.context())
-    }
-
     fn role_change_status(&self) -> RoleChangeStatus {
         let reload = || worker::report()?.reload(ROLE_RELOAD)?.reason.clone();
         RoleChangeStatus {
@@ -244,6 +234,33 @@ impl ApiState {
             advertised: self.context().settings.advertised.clone(),
             obstacle: role::obstacle(self.control()).or_else(reload),
             to_certify: None,
+        }
+    }
+}
+
+/// Runs a port check until it passes, at most [`PORT_CHECKS`] times. Returns the last result.
+async fn check_with_retries(mut check: impl FnMut() -> Result<(), String>) -> Result<(), String> {
+    for _ in 1..PORT_CHECKS {
+        if check().is_ok() {
+            return Ok(());
+        }
+        sleep(PORT_CHECK_INTERVAL).await;
+    }
+    check()
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::time::Instant;
+
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn port_is_busy_only_if_it_stays_in_use() {
+        for (in_use_ms, is_free) in [(0, true), (900, true), (5_000, false)] {
+            let freed = Instant::now() + Duration::from_millis(in_use_ms);
+            let check = || if Instant::now() >= freed { Ok(()) } else { Err("in use".to_owned()) };
+            assert_eq!(check_with_retries(check).await.is_ok(), is_free, "in use for {in_use_ms} ms");
         }
     }
 }
