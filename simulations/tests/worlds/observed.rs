@@ -6,6 +6,10 @@ use postroad_actors::{
     control::status::leader_facts,
     problem::{ProblemAges, Severity},
     status::{Status, status},
+    workload::routing::{
+        forward::{Forwarder, HttpRoute},
+        stream::ReplicaStream,
+    },
 };
 use postroad_cluster::{
     alert::{
@@ -14,7 +18,7 @@ use postroad_cluster::{
         notifier::Causes,
     },
     id::Role,
-    workload::{WorkloadAction, change::ReplicaOrder, record::WorkloadSpec},
+    workload::{WorkloadAction, change::ReplicaOrder, record::WorkloadSpec, route},
 };
 use postroad_simulations::{
     network::PathCondition,
@@ -114,17 +118,18 @@ fn consumer_that_reaches_one_voter_is_reported_without_any_client() {
     });
 }
 
-// Nothing listens on the second node, but its replica counts as running. Only failed connections reveal the problem.
+// The program closes its port after it has started, so its replica still counts as running. Only failed connections
+// reveal the problem.
 #[test]
 fn port_whose_connections_fail_is_reported_until_the_workload_is_stopped() {
     run(|| async {
         let fleet = Watched::new(9_902).await;
-        answer(&fleet.world, AMS);
+        let listener = answer(&fleet.world, AMS);
         fleet.add(&[AMS, FRA], WEB, &port()).await;
         fleet.start_clients();
         assert_eq!(severity_of(&fleet.watch(seconds(90)).await, "ADDRESS_FAILING"), None);
 
-        drain(&fleet.world, AMS, true).await;
+        listener.abort();
         let found = fleet.watch(seconds(75)).await;
         assert_eq!(severity_of(&found, "ADDRESS_FAILING"), Some(Severity::Failing), "{:#?}", found.problems);
         fleet.watch(seconds(35)).await;
@@ -134,6 +139,37 @@ fn port_whose_connections_fail_is_reported_until_the_workload_is_stopped() {
         let found = fleet.watch(seconds(90)).await;
         assert!(found.severity < Severity::Degraded, "{:#?}", found.problems);
     });
+}
+
+// Clients that give up while the ingress is still looking for a replica show that none is reachable. They say nothing
+// about the program.
+#[test]
+fn abandoned_requests_count_against_the_program_only_if_they_reached_it() {
+    for has_reached in [false, true] {
+        run(move || async move {
+            let fleet = Watched::new(9_907).await;
+            answer(&fleet.world, AMS);
+            fleet.add(&[AMS, FRA], WEB, "http://shop.test").await;
+            sleep(seconds(30)).await;
+            let node = fleet.world.hosts[WEB].node.as_ref().unwrap();
+            let routing = &node.components().workload.routing;
+            let forwarder = Forwarder::<ReplicaStream>::new(routing, true, false);
+            let snapshot = node.context().snapshot().unwrap();
+            let view = &snapshot.content.workloads;
+            let route = HttpRoute::new(view, route::find(view, "shop.test", "/").unwrap());
+            forwarder.watch(&route, "GET", "/").responded(200);
+            for _ in 0..30 {
+                let mut request = forwarder.watch(&route, "GET", "/");
+                if has_reached {
+                    request.reached_replica();
+                }
+                sleep(seconds(2)).await;
+            }
+            let address = routing.check_addresses().remove(0);
+            assert!(address.failure.as_ref().is_some_and(|why| why.contains("failing for clients")), "{address:?}");
+            assert_eq!(address.is_program_failing, has_reached);
+        });
+    }
 }
 
 #[test]

@@ -340,8 +340,8 @@ fn a_drained_relay_is_replaced_as_a_voter() {
 }
 
 /// Makes a host send its number on every connection to the program's port, whether or not the replica runs there. Only
-/// the node that runs the replica may forward connections to that port.
-pub(crate) fn answer(world: &World, index: usize) {
+/// the node that runs the replica may forward connections to that port. Aborting the task closes the port.
+pub(crate) fn answer(world: &World, index: usize) -> tokio::task::JoinHandle<()> {
     let host = &world.hosts[index];
     let listener = host.applications.tcp_listen(SocketAddr::new(host.host.ip(), PORT)).unwrap();
     tokio::spawn(async move {
@@ -350,7 +350,7 @@ pub(crate) fn answer(world: &World, index: usize) {
             let _ = poll_fn(|waker| tcp.write.poll_write(waker, &[IoSlice::new(&[index as u8])])).await;
             open.push(tcp);
         }
-    });
+    })
 }
 
 /// Connects from a host to the workload. Returns the connection and the responding host, or `None` after a reset.
