@@ -48,11 +48,9 @@ pub(super) async fn form_cluster(fleet: &mut Fleet, progress: &ProgressOutput) -
     let ready = relays_and_nodes(fleet, &fingerprint).await?;
     let newcomers = listed(&[fleet.names(Role::Relay), fleet.names(Role::Node)].concat());
     story::observed(progress, &format!("{newcomers} join, using the control nodes as seeds"));
-    let plain = listed(&fleet.names(Role::Node));
-    story::note(
-        progress,
-        &format!("all nodes except {plain} are relays: {ready} are ready to forward encrypted packets"),
-    );
+    let plain = fleet.names(Role::Node);
+    let exceptions = if plain.is_empty() { String::new() } else { format!(" except {}", listed(&plain)) };
+    story::note(progress, &format!("all nodes{exceptions} are relays: {ready} are ready to forward encrypted packets"));
     Ok(())
 }
 
