@@ -30,7 +30,7 @@ pub(crate) fn load_config(file: Option<PathBuf>, data: Option<PathBuf>) -> Resul
     let sources = sources(file, data);
     config::load(&sources).map_err(|failure| match from_later_release(&sources) {
         Some((_, release)) => failure.hint(format!(
-            "This command is release {}, but an update installed {release}, which may accept this configuration. \
+            "This command is from release {}, but an update installed {release}, which may accept this configuration. \
              Install the package or tarball of {release}, or let the node check the file: postroad node reload",
             version()
         )),

@@ -112,7 +112,7 @@ fn command_tracks_update_across_own_node_reload_and_connection_stays_open() {
     fs::rename(hosts.path("whole.toml"), &newer_config).unwrap();
     hosts.until(WEB, "status", |_| true);
     let status = String::from_utf8(hosts.command(WEB, &["status", "--verbose"]).output().unwrap().stdout).unwrap();
-    let lines = ["because an update installed release 0.5.1", &format!("this command is release {RELEASE}")];
+    let lines = ["because an update installed release 0.5.1", &format!("this command is from release {RELEASE}")];
     assert!(lines.iter().all(|line| status.contains(line)), "{status}");
     let supervisor = format!("/proc/{}/exe", hosts.supervisor(WEB));
     let own = fs::canonicalize(paths::program()).unwrap();

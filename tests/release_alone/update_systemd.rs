@@ -52,7 +52,7 @@ fn sandboxed_node_updates_and_keeps_release_until_package_catches_up() {
     host.until("postroad update start /srv/next.tar.gz --no-wait");
     host.until("postroad update status | tee /dev/stderr | grep -E 'has (finished|failed)'");
     until_status(&host, "because an update installed release 0.5.1");
-    until_status(&host, &format!("this command is release {RELEASE}"));
+    until_status(&host, &format!("this command is from release {RELEASE}"));
     until_supervisor_runs(&host, installed);
     assert_eq!(host.run(&format!("systemctl is-active -q postroad; echo {MAIN}")), main);
     host.until("systemctl show --value -p StatusText postroad | grep -x 'Worker [0-9]* runs release 0.5.1'");
@@ -70,6 +70,6 @@ fn sandboxed_node_updates_and_keeps_release_until_package_catches_up() {
     assert_eq!(install(&host, newer), "");
     host.run("postroad status --verbose | tee /dev/stderr | grep -F 'running /usr/bin/postroad, because'");
     until_supervisor_runs(&host, "/usr/bin/postroad");
-    assert!(!host.run("postroad status --verbose || true").contains("this command is release"));
+    assert!(!host.run("postroad status --verbose || true").contains("this command is from release"));
     assert_eq!(host.run("systemctl show --value -p NRestarts postroad"), "0");
 }

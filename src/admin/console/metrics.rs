@@ -289,7 +289,7 @@ fn actors(text: &mut Text, rows: &[ActorRow], behaviors: &BTreeMap<String, Actor
         }
     };
     let down = |row: &ActorRow| usize::from(matches!(row.status, Status::Restarting | Status::Failed));
-    gauge("postroad_actors", "Actors of the node.", |_| 1);
+    gauge("postroad_actors", "Number of actors on the node.", |_| 1);
     gauge("postroad_actors_down", "Actors that have failed and have not been restarted yet.", down);
     gauge("postroad_mailbox_depth", "Events waiting in the mailboxes of actors.", |row| row.depth);
     let mut counter = |name, help, figure: fn(&ActorCounts) -> u64| {
@@ -299,7 +299,7 @@ fn actors(text: &mut Text, rows: &[ActorRow], behaviors: &BTreeMap<String, Actor
         }
     };
     counter("postroad_actor_turns_total", "Events that actors have handled.", |counts| counts.turns);
-    counter("postroad_actor_restarts_total", "Restarts of actors.", |counts| counts.restarts);
+    counter("postroad_actor_restarts_total", "Times that an actor has been restarted.", |counts| counts.restarts);
     counter("postroad_mailbox_refused_total", "Events rejected by full mailboxes.", |counts| counts.refused);
 }
 

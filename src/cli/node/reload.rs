@@ -153,7 +153,7 @@ pub(in crate::cli) fn status_lines(report: &Report, now: WallTime) -> Vec<String
     ];
     if release != version() {
         lines.push(format!(
-            "this command is release {}. To upgrade it, install the package or tarball of {release}",
+            "this command is from release {}. To upgrade it, install the package or tarball of {release}",
             version()
         ));
     }

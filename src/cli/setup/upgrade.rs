@@ -277,7 +277,8 @@ fn build_archive(program: &Program, bytes: &[u8]) -> Result<Vec<u8>, Failure> {
     let release = program.version.clone().unwrap_or_default();
     let minor = |text: &str| ReleaseVersion::parse(text).map(|parsed| (parsed.major, parsed.minor));
     if minor(&release) != minor(version()) {
-        let why = format!("this command is release {}, which does not know the format level of {release}", version());
+        let why =
+            format!("this command is from release {}, which does not know the format level of {release}", version());
         return Err(unusable(title, why)
             .hint("Also pass the tarball of that release, or run the upgrade with that release's binary"));
     }

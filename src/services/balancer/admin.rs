@@ -35,14 +35,17 @@ pub fn exposition(status: &BalancerStatus) -> String {
         }
     };
     let one = |value: f64| vec![(String::new(), value)];
-    write_metric("uptime_seconds", "gauge", "Seconds since it started.", &one(status.uptime_ms as f64 / 1e3));
+    write_metric("uptime_seconds", "gauge", "Seconds since the balancer started.", &one(status.uptime_ms as f64 / 1e3));
     let changes = one(status.generation as f64);
     write_metric("primary_changes_total", "counter", "Times that the primary has changed.", &changes);
     write_metric("generation", "counter", "The older name of postroad_database_primary_changes_total.", &changes);
     write_metric("primary_known", "gauge", "1 if there is a primary.", &one(f64::from(status.primary.is_some())));
     let old = one(status.old_write_connections as f64);
     write_metric("old_write_connections", "gauge", "Write connections open to a former primary.", &old);
-    for (name, help) in [("passed", "Connections routed to a node."), ("refused", "Connections without a node.")] {
+    for (name, help) in [
+        ("passed", "Connections that the balancer has routed to a node."),
+        ("refused", "Connections that were rejected because no node was available."),
+    ] {
         let rows = status.ports.iter().map(|port| {
             let count = if name == "passed" { port.totals.passed } else { port.totals.refused };
             (format!("{{port=\"{}\"}}", port.port.as_str()), count as f64)
@@ -51,13 +54,17 @@ pub fn exposition(status: &BalancerStatus) -> String {
     }
     let nodes: [(&str, &str, &str, NodeMetric); 9] = [
         ("node_healthy", "gauge", "1 if the node is healthy.", |node| Some(f64::from(node.report.healthy))),
-        ("node_reads", "gauge", "1 if the node gets reads.", |node| Some(f64::from(node.report.reads))),
+        ("node_reads", "gauge", "1 if the node receives read connections.", |node| Some(f64::from(node.report.reads))),
         ("node_epoch", "gauge", "The node's database epoch.", |node| Some(node.report.epoch as f64)),
         ("node_connections", "gauge", "Open connections to the node from all clients.", |node| {
             Some(node.report.connections as f64)
         }),
-        ("node_connections_max", "gauge", "Node connection limit.", |node| Some(node.report.connections_max as f64)),
-        ("node_active_sessions", "gauge", "Sessions running a command.", |node| Some(node.report.active as f64)),
+        ("node_connections_max", "gauge", "The maximum number of connections that the node accepts.", |node| {
+            Some(node.report.connections_max as f64)
+        }),
+        ("node_active_sessions", "gauge", "Sessions on the node that are running a command.", |node| {
+            Some(node.report.active as f64)
+        }),
         ("node_score", "gauge", "Load score used to balance reads.", |node| Some(node.score as f64)),
         ("node_lag_bytes", "gauge", "Bytes behind the primary.", |node| node.report.lag_bytes.map(|lag| lag as f64)),
         ("node_lag_seconds", "gauge", "Seconds behind the primary.", |node| {

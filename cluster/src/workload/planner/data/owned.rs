@@ -76,7 +76,7 @@ impl<'a> OwnershipFacts<'a> {
         self.facts.is_heard(self.ownership.owner) && self.loss_reason().is_none()
     }
 
-    /// Whether a node has no host, or has had time to report and has not done so.
+    /// Whether a node was removed, is waiting for a replacement host, or has not reported in time.
     pub(super) fn is_unreachable(self, node: NodeId) -> bool {
         !self.facts.planner.has_host(node) || self.facts.silence(node) >= REPORT_LASTS
     }
