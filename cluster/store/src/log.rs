@@ -36,7 +36,9 @@ type Entry = (u64, Vec<u8>);
 /// if the method itself returns an error.
 ///
 /// When the queue is full, a call blocks until the writer thread drains the queue, which it does after each commit.
-/// An async caller avoids that with [`LogStore::is_queue_full`] and [`LogStore::flush_then`].
+/// It waits instead of failing because a failed append stops the Raft member, and a leader on a slow disk should only
+/// slow down. If the queue is still full after [`postroad_cluster::limits::STORE_TIMEOUT`], the call fails with
+/// [`StoreError::Busy`]. An async caller avoids blocking with [`LogStore::is_queue_full`] and [`LogStore::flush_then`].
 #[derive(Clone)]
 pub struct LogStore {
     queue: Arc<Queue<LogCommitter>>,
