@@ -63,8 +63,8 @@ use postroad_transport::{
 };
 
 use self::{
-    connections::Connections, frontend::Frontend, memory::PersistentMemory, probe::DatabaseProbes,
-    prober::ProberHandler, status::BalancerStatus,
+    connections::Connections, frontend::Frontend, memory::StateStore, probe::DatabaseProbes, prober::ProberHandler,
+    status::BalancerStatus,
 };
 pub use crate::deprecated::in_balancer::*;
 use crate::{
@@ -131,7 +131,7 @@ struct Shared {
     clock: Arc<dyn Clock>,
     network: Arc<dyn Network>,
     config: BalancerConfig,
-    memory: Option<PersistentMemory>,
+    memory: Option<StateStore>,
     /// The highest epochs that the balancers of the cluster have seen.
     agreed_epochs: Mutex<KnownEpochs>,
     connections: Arc<Connections>,
@@ -155,7 +155,7 @@ impl Shared {
         clock: Arc<dyn Clock>,
         network: Arc<dyn Network>,
         config: BalancerConfig,
-        memory: Option<PersistentMemory>,
+        memory: Option<StateStore>,
     ) -> Arc<Self> {
         let wanted = [(Port::Rw, Some(config.rw)), (Port::Ro, config.ro)];
         let frontends = wanted.into_iter().filter_map(|(port, address)| Some(Arc::new(Frontend::new(port, address?))));
@@ -180,7 +180,7 @@ impl Shared {
 
     /// Creates the behavior from the persisted state and the node's snapshot, without any handover state.
     fn behavior(&self, nodes: Nodes) -> DatabaseBalancer {
-        let memory = self.memory.as_ref().map(PersistentMemory::load).unwrap_or_default();
+        let memory = self.memory.as_ref().map(StateStore::load).unwrap_or_default();
         let mut balancer = DatabaseBalancer::new(self.config.settings.clone(), nodes, memory);
         balancer.agree(lock(&self.agreed_epochs).clone());
         balancer
@@ -224,7 +224,7 @@ pub enum StartError {
 pub async fn start_after(options: Options, handover: &dyn Handover) -> Result<BalancerHandle, StartError> {
     let clock = Arc::clone(&options.clock);
     let network = Arc::clone(&options.network);
-    let memory = options.store.map(|store| PersistentMemory::new(store, "nodes"));
+    let memory = options.store.map(|store| StateStore::new(store, "nodes"));
     let shared = Shared::new("balancer".to_owned(), PARCEL_KIND.to_owned(), clock, network, options.config, memory);
     for listener in &shared.frontends {
         let port = listener.port;
@@ -276,8 +276,8 @@ impl DatabaseHandler {
         let supervisor = supervisor.ok_or_else(|| SendError::Down { path: path.into() })?;
         self.probers.retain(|node, (address, _)| nodes.get(node) == Some(address));
         // This also removes probers left by an earlier incarnation of the actor.
-        let stay: Vec<&String> = self.probers.values().map(|(_, child)| child).collect();
-        for child in supervisor.children().iter().filter(|child| !stay.contains(child)) {
+        let current_children: Vec<&String> = self.probers.values().map(|(_, child)| child).collect();
+        for child in supervisor.children().iter().filter(|child| !current_children.contains(child)) {
             supervisor.remove(child)?;
         }
         for (node, address) in nodes {
@@ -317,7 +317,7 @@ impl EffectHandler<DatabaseBalancer> for DatabaseHandler {
             }
             Effect::Remember { memory } => {
                 if let Some(store) = &self.shared.memory {
-                    store.keep(&memory);
+                    store.save(&memory);
                 }
             }
             Effect::Route { routing } => {

@@ -221,9 +221,9 @@ pub(crate) fn verify(
     if let Err(invalid) = accepted.content.media.check() {
         return Err(SnapshotError::Refused(SnapshotRefusal::Invalid(invalid)));
     }
-    let leap = accepted.header.issued.since(context.clock.wall());
+    let time_jump = accepted.header.issued.since(context.clock.wall());
     context.clock.accept_issue_time(accepted.header.issued);
-    if leap > TIME_JUMP_MAX {
+    if time_jump > TIME_JUMP_MAX {
         context.save_time();
     }
     Ok(held)

@@ -6,12 +6,12 @@ use postroad_store::{KeyWrite, NodeStore, Table};
 
 /// The row of the store that holds one balancer's [`Memory`].
 #[derive(Clone, Debug)]
-pub(super) struct PersistentMemory {
+pub(super) struct StateStore {
     store: NodeStore,
     key: Vec<u8>,
 }
 
-impl PersistentMemory {
+impl StateStore {
     /// The row of the balancer `name` in `store`.
     pub(super) fn new(store: NodeStore, name: &str) -> Self {
         Self { store, key: format!("balancer/{name}").into_bytes() }
@@ -30,7 +30,7 @@ impl PersistentMemory {
     }
 
     /// Replaces the persisted state without waiting for the disk.
-    pub(super) fn keep(&self, memory: &Memory) {
+    pub(super) fn save(&self, memory: &Memory) {
         let write = KeyWrite { table: Table::Setting, key: self.key.clone(), value: Some(codec::encode(memory)) };
         let done = |kept: Result<(), _>| {
             if let Err(error) = kept {

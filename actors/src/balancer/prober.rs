@@ -13,7 +13,7 @@ use postroad_core::time::Clock;
 use postroad_runtime::{actor::EffectHandler, handle::Handle};
 use postroad_transport::network::Network;
 
-use super::{Shared, addresses::Addresses, memory::PersistentMemory, probe::DatabaseProbe};
+use super::{Shared, addresses::Addresses, memory::StateStore, probe::DatabaseProbe};
 use crate::ports::sleep;
 
 type Me = Handle<Prober>;
@@ -29,7 +29,7 @@ pub(super) struct ProberHandler {
 
 impl ProberHandler {
     pub(super) fn new(shared: &Shared, node: String, listed: String) -> Self {
-        let memory = shared.memory.as_ref().map(PersistentMemory::load).unwrap_or_default();
+        let memory = shared.memory.as_ref().map(StateStore::load).unwrap_or_default();
         let remembered = memory.nodes.get(&node).filter(|kept| kept.listed == listed).map(|kept| kept.address);
         let probing = Arc::new(Probing {
             clock: Arc::clone(&shared.clock),

@@ -29,7 +29,7 @@ use postroad_runtime::{
 };
 
 use super::{
-    BalancerConfig, BalancerHandle, PARCEL_KIND, Shared, children, memory::PersistentMemory, status::BalancerStatus,
+    BalancerConfig, BalancerHandle, PARCEL_KIND, Shared, children, memory::StateStore, status::BalancerStatus,
 };
 use crate::{
     addresses::BALANCERS,
@@ -184,7 +184,7 @@ impl Balancers {
         let clock = Arc::clone(&self.node.clock);
         let path = format!("{BALANCERS}/{child}");
         let network = Arc::clone(&self.node.network);
-        let memory = PersistentMemory::new(self.node.store.clone(), name.as_str());
+        let memory = StateStore::new(self.node.store.clone(), name.as_str());
         let shared = Shared::new(path, format!("{PARCEL_KIND}/{name}"), clock, network, config.clone(), Some(memory));
         *lock(&shared.agreed_epochs) = epochs.cloned().unwrap_or_default();
         shared.take_over(&*self.node.handover.port, &view.databases);

@@ -115,9 +115,9 @@ fn issue(
     let host = &status.name;
     let is_first_order =
         obstacle.is_none() && record.is_none_or(|record| record.issued.is_none() && record.failures == 0);
-    let nodes = |is_meant: &dyn Fn(Shown) -> bool| {
-        let meant = shown.iter().filter(|(_, shown)| shown.is_some_and(is_meant));
-        Some(some(meant.map(|(node, _)| node))).filter(|nodes| !nodes.is_empty())
+    let nodes = |predicate: &dyn Fn(Shown) -> bool| {
+        let matching = shown.iter().filter(|(_, shown)| shown.is_some_and(predicate));
+        Some(some(matching.map(|(node, _)| node))).filter(|nodes| !nodes.is_empty())
     };
     let unserved = persistent(Severity::Failing, "HTTPS_NO_CERTIFICATE");
     if let Some(nodes) = nodes(&|shown| shown.source == Source::NoListener) {
@@ -127,7 +127,7 @@ fn issue(
         return Some(CertificateIssue { kind: unserved, message, hint: hint.to_owned() });
     }
     let ending = |shown: Shown| shown.validity.is_some_and(|validity| validity.is_ending(now));
-    let has_ending_file = nodes(&|shown| shown.source == Source::File && ending(shown)).is_some();
+    let has_expiring_file = nodes(&|shown| shown.source == Source::File && ending(shown)).is_some();
     let (kind, what) = if let Some(nodes) = nodes(&|shown| shown.source == Source::Missing && !is_first_order) {
         (unserved, format!("{host} has no certificate on {nodes}"))
     } else if let Some(nodes) = nodes(&|shown| shown.validity.is_some_and(|validity| validity.expires <= now)) {
@@ -154,11 +154,11 @@ fn issue(
                 cause.hint()
             ),
         ),
-        (None, Some(obstacle)) if !has_ending_file || obstacle == Obstacle::Unneeded => {
+        (None, Some(obstacle)) if !has_expiring_file || obstacle == Obstacle::Unneeded => {
             let (why, hint) = obstacle.explain();
             (why.to_owned(), hint.to_owned())
         }
-        (None, _) if has_ending_file => {
+        (None, _) if has_expiring_file => {
             ("it is loaded from a file".to_owned(), "Replace the file. The node reloads it automatically".to_owned())
         }
         (None, _) => (

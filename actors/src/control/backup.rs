@@ -53,10 +53,10 @@ impl Backup {
         let held = state.sealed().filter_map(|sealed| context.node.keyring.get(sealed.key));
         let keys: BTreeMap<_, _> = held.map(|key| (key.id(), key.expose())).collect_map();
         let secrets = state.workloads.secrets.0.iter();
-        let lacking =
+        let without_key =
             secrets.filter(|(_, versions)| versions.values().any(|secret| !keys.contains_key(&secret.sealed.key)));
-        let lacking = lacking.map(|(name, _)| name.clone()).collect();
-        Ok((Self { state, keys }, lacking))
+        let without_key = without_key.map(|(name, _)| name.clone()).collect();
+        Ok((Self { state, keys }, without_key))
     }
 
     #[must_use]

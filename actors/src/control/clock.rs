@@ -26,7 +26,7 @@ const QUERY_INTERVAL: Duration = Duration::from_secs(20);
 
 /// The largest jump that a single-node cluster follows without confirmation. It covers a wrong time zone or an
 /// overnight power outage, and is too short to expire a certificate.
-const LONE_JUMP_MAX: Duration = Duration::from_hours(24);
+const UNCONFIRMED_JUMP_MAX: Duration = Duration::from_hours(24);
 
 /// Watches the host's clock for the lifetime of the node.
 pub(crate) async fn follow_corrections(context: Arc<ControlContext>) {
@@ -69,7 +69,7 @@ fn most_hosts_share(context: &ControlContext, jump: Duration) -> bool {
     let others = reports.iter().filter(|(node, _)| **node != context.node.me);
     let ahead = others.filter_map(|(_, report)| u64::try_from(report.clock_ahead_seconds).ok());
     let sharing = ahead.filter(|ahead| Duration::from_secs(*ahead).abs_diff(jump) <= TIME_JUMP_MAX).count();
-    2 * (sharing + 1) > group.state().nodes.len() && (sharing > 0 || jump <= LONE_JUMP_MAX)
+    2 * (sharing + 1) > group.state().nodes.len() && (sharing > 0 || jump <= UNCONFIRMED_JUMP_MAX)
 }
 
 /// Returns the host's time if another control node confirms it, by signing its own time into a new certificate.

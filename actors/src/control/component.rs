@@ -76,7 +76,7 @@ impl Component for ControlContext {
 
     fn problems(status: &Status, input: &StatusInput<'_>, collector: &mut ProblemCollector<'_>) {
         problems::find(status, input, collector);
-        super::maintenance::soften(input, collector);
+        super::maintenance::downgrade_problems(input, collector);
     }
 
     /// Steps down first, because a leader that simply exits leaves the cluster leaderless until the election timeout.

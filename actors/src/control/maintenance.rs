@@ -9,7 +9,7 @@ use crate::{
 
 /// Lowers the problems about such nodes to "at risk", and replaces the advice for a lost host. Outages that result from
 /// the maintenance are separate problems, and keep their severity.
-pub(super) fn soften(input: &StatusInput<'_>, collector: &mut ProblemCollector<'_>) {
+pub(super) fn downgrade_problems(input: &StatusInput<'_>, collector: &mut ProblemCollector<'_>) {
     let Some(state) = &input.agreed else { return };
     for (node, name) in state.drained_nodes() {
         let mut is_in_maintenance = false;

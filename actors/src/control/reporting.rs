@@ -26,14 +26,14 @@ pub(super) async fn report(context: &ControlContext, connection: &Connection) ->
     let mut due = node.now();
     // The first report is always sent. So is the report after an urgent one, because it tells the leader that the
     // urgent condition has cleared.
-    let mut is_owed = true;
+    let mut must_report = true;
     let soon = context.report_soon.notified();
     tokio::pin!(soon);
     loop {
         tokio::select! {
             biased;
             () = soon.as_mut() => {
-                is_owed = true;
+                must_report = true;
                 sleep(&*node.clock, CALL_TIMEOUT / 30).await;
             }
             () = sleep(&*node.clock, wait) => {}
@@ -50,12 +50,12 @@ pub(super) async fn report(context: &ControlContext, connection: &Connection) ->
         let snapshot = node.snapshot();
         let watched =
             snapshot.filter(|snapshot| snapshot.content.relays.values().any(|relay| relay.draining || !relay.ready));
-        is_owed |= now >= due;
-        let report = (is_owed || watched.is_some()).then(|| reporter.report());
+        must_report |= now >= due;
+        let report = (must_report || watched.is_some()).then(|| reporter.report());
         let urgency =
             report.as_ref().zip(watched.as_ref()).and_then(|(report, snapshot)| urgency(report, &snapshot.content));
         if let Some(report) = report
-            && (is_owed || urgency.is_some())
+            && (must_report || urgency.is_some())
         {
             match send(context, connection, &mut encoder, report).await {
                 Ok(true) => {
@@ -69,9 +69,9 @@ pub(super) async fn report(context: &ControlContext, connection: &Connection) ->
             propose(context, connection, reporter.proposals()).await;
             due = now.saturating_add(REPORT_INTERVAL);
         }
-        is_owed = urgency.is_some();
-        let look_again = urgency.or(watched.map(|_| REPORT_INTERVAL_PENDING));
-        wait = look_again.unwrap_or(Duration::MAX).min(due.duration_since(node.now()));
+        must_report = urgency.is_some();
+        let recheck_after = urgency.or(watched.map(|_| REPORT_INTERVAL_PENDING));
+        wait = recheck_after.unwrap_or(Duration::MAX).min(due.duration_since(node.now()));
     }
 }
 

@@ -59,8 +59,9 @@ pub fn without_key(context: &ControlContext) -> Vec<Name> {
     let Some(state) = context.group().map(Consensus::state) else { return Vec::new() };
     let held = context.node.keyring.ids();
     let secrets = state.workloads.secrets.0.iter();
-    let lacking = secrets.filter(|(_, versions)| versions.values().any(|version| !held.contains(&version.sealed.key)));
-    lacking.map(|(name, _)| name.clone()).collect()
+    let unreadable =
+        secrets.filter(|(_, versions)| versions.values().any(|version| !held.contains(&version.sealed.key)));
+    unreadable.map(|(name, _)| name.clone()).collect()
 }
 
 /// Accepts the keys in a response that actually decrypt their values, and starts storing them.

@@ -125,8 +125,8 @@ impl ControlPlane for ControlContext {
 
     fn take_backup(&self) -> ControlPlaneFuture<'_, Result<(BackupDocument, Vec<Name>), Refusal>> {
         Box::pin(async {
-            let (backup, lacking) = Backup::take(self).await?;
-            Ok((backup.to_document(&self.node), lacking))
+            let (backup, without_key) = Backup::take(self).await?;
+            Ok((backup.to_document(&self.node), without_key))
         })
     }
 
@@ -150,12 +150,12 @@ async fn store_on_majority(context: &ControlContext, group: &Consensus, key: &Se
             matches!(client.ask(other, &request, CALL_TIMEOUT).await, Ok(ControlResponse::Done)).then_some(other)
         });
     }
-    let mut lacking: BTreeSet<NodeId> = group.status().voters.into_keys().collect_set();
-    let voters = lacking.len();
-    lacking.remove(&context.node.me);
+    let mut unconfirmed: BTreeSet<NodeId> = group.status().voters.into_keys().collect_set();
+    let voters = unconfirmed.len();
+    unconfirmed.remove(&context.node.me);
     let mut limit = sleep(&*context.node.clock, KEY_STORE_TIMEOUT);
     loop {
-        if 2 * lacking.len() < voters {
+        if 2 * unconfirmed.len() < voters {
             limit = sleep(&*context.node.clock, KEY_STORE_STRAGGLERS);
         }
         let response = tokio::select! {
@@ -165,15 +165,15 @@ async fn store_on_majority(context: &ControlContext, group: &Consensus, key: &Se
         };
         let Some(response) = response else { break };
         if let Ok(Some(other)) = response {
-            lacking.remove(&other);
+            unconfirmed.remove(&other);
         }
     }
-    if 2 * lacking.len() < voters {
+    if 2 * unconfirmed.len() < voters {
         return Ok(());
     }
     let found = format!(
         "nothing was changed: only {} of {voters} voting control nodes stored the value's encryption key",
-        voters - lacking.len()
+        voters - unconfirmed.len()
     );
     Err(Refusal::new(
         code::SECRET_KEY_NOT_STORED,

@@ -107,7 +107,7 @@ impl HealthView<'_> {
     }
 
     fn observations(&self, judge: &Judge, server: &Name) -> BTreeMap<String, Sight> {
-        let sight = |(node, (name, domain)): (&NodeId, &(Name, _))| {
+        let observation_of = |(node, (name, domain)): (&NodeId, &(Name, _))| {
             let domain: &postroad_cluster::failure_domain::FailureDomain = domain;
             let probes = judge.probes(*node, server)?;
             let opinion = judge.last.opinions.get(server).and_then(|opinions| opinions.get(node)).copied();
@@ -115,7 +115,7 @@ impl HealthView<'_> {
             let zone = domain.zone.as_ref().map(ToString::to_string);
             Some((name.to_string(), self.observation(probes, zone, opinion, doubt)))
         };
-        judge.agreed.nodes.iter().filter_map(sight).collect()
+        judge.agreed.nodes.iter().filter_map(observation_of).collect()
     }
 
     fn observation(

@@ -195,11 +195,11 @@ async fn answer(context: &RelaysContext, relay: &Me, connection: u64, request: N
 fn measure_resources(context: &RelaysContext, relay: &Me) {
     let node = &context.node;
     let Some(resources) = node.settings.resources.as_ref().and_then(|meter| meter.measure(node.now())) else { return };
-    let has_company = node.snapshot().is_some_and(|accepted| {
+    let has_other_relay = node.snapshot().is_some_and(|accepted| {
         accepted.content.relays.iter().any(|(other, view)| *other != node.me && view.ready && !view.draining)
     });
     // If the service is down, the request itself is rejected too.
-    let _ = relay.send(Event::Resources { resources, is_alone: !has_company });
+    let _ = relay.send(Event::Resources { resources, is_alone: !has_other_relay });
 }
 
 /// Passes a lease request to the workloads capability, which authorizes it. This function only checks that the node's

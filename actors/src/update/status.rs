@@ -60,8 +60,8 @@ pub fn add_releases(run: &mut RunStatus, reports: &BTreeMap<NodeId, FleetReport>
     for node in &mut run.nodes {
         let Some(program) = reports.get(&node.id).and_then(|report| report.updates.program.as_ref()) else { continue };
         let runs = cleaned(&program.version, RELEASE_CHARS_MAX);
-        let had_it = !run.is_restore && matches!(node.phase, Phase::Done | Phase::Unobserved);
-        if had_it && has_gone_back(&runs, &node.goal, node.previous.as_deref()) {
+        let was_updated = !run.is_restore && matches!(node.phase, Phase::Done | Phase::Unobserved);
+        if was_updated && has_gone_back(&runs, &node.goal, node.previous.as_deref()) {
             node.phase = Phase::Failed;
             node.note =
                 format!("it has since reverted to {runs}; run postroad status --verbose on that node to see why");

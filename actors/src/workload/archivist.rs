@@ -88,16 +88,16 @@ impl ArchivistHandler {
         let JobRunner { workloads, workload, .. } = self.runner.clone();
         let archivist = me.clone();
         me.spawn(async move {
-            let mut last_told = (None, Vec::new());
+            let mut last_sent = (None, Vec::new());
             loop {
                 // Subscribe before reading the snapshot, so that no change is missed.
                 let next = workloads.node.next_snapshot();
                 let wanted = workloads.archivist_view(&workload).map(|view| (view.errand, view.released));
                 let wanted = wanted.unwrap_or_default();
-                if wanted != last_told {
+                if wanted != last_sent {
                     let (errand, released) = wanted.clone();
                     let _ = archivist.send(Event::ViewChanged { errand, released });
-                    last_told = wanted;
+                    last_sent = wanted;
                 }
                 next.await;
             }
@@ -135,19 +135,19 @@ impl ArchivistHandler {
         let runner = self.runner.clone();
         let archivist = me.clone();
         me.spawn_on(&self.runner.workloads.node.io_runtime, async move {
-            let failure = Box::pin(tidy(&runner)).await.err().map(|error| describe_error(&error).1);
+            let failure = Box::pin(run_cleanup(&runner)).await.err().map(|error| describe_error(&error).1);
             let _ = archivist.send(Event::Tidied { failure });
         });
     }
 }
 
 /// Deletes scratch files and copies that are no longer needed, and rolls back an interrupted restore.
-async fn tidy(runner: &JobRunner) -> Result<(), Error> {
+async fn run_cleanup(runner: &JobRunner) -> Result<(), Error> {
     let JobRunner { workloads, workload, host, .. } = runner;
     let cleared = host.clear_scratch(workload.clone()).await;
     let mut site = runner.lock_site().await;
     let Some(view) = workloads.archivist_view(workload) else { return cleared };
-    let tidied = async {
+    let cleanup = async {
         let own = runner.open_record().await?.files;
         if site.kept(&own).await?.is_half_restored {
             let data = host.open(desired_data(workload, &view, DataPurpose::Receive)).await?;
@@ -156,9 +156,9 @@ async fn tidy(runner: &JobRunner) -> Result<(), Error> {
         }
         site.tidy(&own, view.released.clone()).await
     };
-    let tidied = tidied.await;
+    let cleanup_result = cleanup.await;
     runner.read_kept(&mut site).await;
-    tidied.and(cleared)
+    cleanup_result.and(cleared)
 }
 
 impl EffectHandler<Archivist> for ArchivistHandler {

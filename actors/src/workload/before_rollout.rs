@@ -54,7 +54,7 @@ const REPLICA_WAIT: Duration = Duration::from_secs(30);
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 /// The one-offs that must be gone before a run starts, and before its outcome is reported.
-const RIVALS: [Purpose; 2] = [Purpose::BeforeRollout, Purpose::Found];
+const CONFLICTING_PURPOSES: [Purpose; 2] = [Purpose::BeforeRollout, Purpose::Found];
 
 pub(super) struct Commands {
     /// Distinguishes this worker from earlier and later workers.
@@ -155,7 +155,7 @@ impl Workloads {
         let mut outputs = 0;
         let runs = lock(&self.commands.runs);
         let reports = runs.iter().map(|(workload, run)| {
-            if run.task.strong_count() == 0 && self.replicas.one_offs(workload, &RIVALS).is_empty() {
+            if run.task.strong_count() == 0 && self.replicas.one_offs(workload, &CONFLICTING_PURPOSES).is_empty() {
                 let what = "has an unknown outcome, since its node has restarted. Look at what it has done";
                 run.outcome.get_or_init(|| CommandOutcome::failed(self.node.wall(), what));
             }
@@ -176,7 +176,7 @@ impl Workloads {
         unwanted: oneshot::Receiver<()>,
     ) -> CommandOutcome {
         let limit = sleep(&*self.node.clock, BEFORE_ROLLOUT_TIMEOUT);
-        let mut broken_off = pin!(async {
+        let mut interrupted = pin!(async {
             tokio::select! {
                 biased;
                 _ = unwanted => "was stopped, since it is no longer wanted".to_owned(),
@@ -190,7 +190,7 @@ impl Workloads {
         };
         let started = tokio::select! {
             biased;
-            reason = &mut broken_off => Err(reason),
+            reason = &mut interrupted => Err(reason),
             started = starting => started.map_err(|reason| format!("could not start: {reason}")),
         };
         let (started, enclosure) = match started {
@@ -202,7 +202,7 @@ impl Workloads {
             let status = tokio::select! {
                 biased;
                 status = started.control.ended() => status,
-                reason = &mut broken_off => {
+                reason = &mut interrupted => {
                     enclosure.0.order(Order::Stop);
                     enclosure.0.ended().await;
                     return Err(reason);
@@ -248,7 +248,7 @@ impl Workloads {
         order: &CommandOrder,
         is_aborted: Arc<AtomicBool>,
     ) -> Result<OneOffSpec, String> {
-        for keeper in self.replicas.one_offs(workload, &RIVALS) {
+        for keeper in self.replicas.one_offs(workload, &CONFLICTING_PURPOSES) {
             keeper.ended().await;
         }
         // A problem with the host's data is not the revision's fault, so wait instead of failing.

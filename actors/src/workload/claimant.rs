@@ -180,7 +180,7 @@ impl EffectHandler<Claimant> for ClaimantHandler {
     type Reply = ();
 
     fn handle_effect(&mut self, effect: Effect, me: &Me) {
-        let was_on_beat = self.is_tick_aligned;
+        let was_tick_aligned = self.is_tick_aligned;
         let is_repeated = match &effect {
             Effect::Look { .. } => true,
             Effect::Ask { ask, .. } => !ask.is_first,
@@ -204,7 +204,7 @@ impl EffectHandler<Claimant> for ClaimantHandler {
             }
             Effect::Kill => self.order_keeper(Order::Kill),
             Effect::SayEnded { epoch } => self.announce_end(epoch, me),
-            Effect::TimerAfter { number, after } if was_on_beat => {
+            Effect::TimerAfter { number, after } if was_tick_aligned => {
                 me.set_timer(align_to_tick(me.now(), after), 0, Event::Timer { number });
             }
             Effect::TimerAfter { number, after } => me.set_timer_after(after, 0, Event::Timer { number }),

@@ -74,16 +74,16 @@ impl CustodianHandler {
         let workload = self.runner.workload.clone();
         let custodian = me.clone();
         me.spawn(async move {
-            let mut last_told = None;
+            let mut last_sent = None;
             loop {
                 // Subscribe before reading the snapshot, so that no change is missed.
                 let next_accepted = node.next_snapshot();
                 let next_stored = node.next_stored_snapshot();
                 let view = node.snapshot().and_then(|snapshot| snapshot.content.workloads.data.get(&workload).cloned());
                 let is_stored = view.as_ref().is_none_or(|view| view.revision <= node.stored_version().0);
-                if is_stored && last_told.as_ref() != Some(&view) {
+                if is_stored && last_sent.as_ref() != Some(&view) {
                     let _ = custodian.send(Event::ViewChanged { view: view.clone().map(Box::new) });
-                    last_told = Some(view);
+                    last_sent = Some(view);
                 }
                 tokio::select! {
                     biased;

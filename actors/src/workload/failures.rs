@@ -63,9 +63,9 @@ fn hidden(node: &NodeContext, program: &ProgramSpec) -> Option<Vec<String>> {
     let mut texts = Vec::new();
     for secret in secrets::open(node, program).ok()? {
         let value = String::from_utf8_lossy(&secret.value);
-        let is_telling =
+        let should_redact =
             |line: &&str| !line.is_empty() && (line.len() >= SECRET_LINE_BYTES_MIN || *line == value.trim());
-        texts.extend(value.lines().map(str::trim).filter(is_telling).map(str::to_owned));
+        texts.extend(value.lines().map(str::trim).filter(should_redact).map(str::to_owned));
     }
     texts.stable_sort_by_key(|text| Reverse(text.len()));
     Some(texts)

@@ -52,13 +52,13 @@ impl PreparerHandler {
         let view = &accepted.content.workloads;
         // Handing adopted containers back to the user needs a pass from the data gate, because they then start and may
         // write the data, either immediately or when the engine next starts.
-        let is_given_back = |workload| {
+        let is_being_released = |workload| {
             view.originals
                 .get(workload)
                 .is_some_and(|original| matches!(original.order, OriginalOrder::GiveBack { .. }))
         };
         let _pass = match job {
-            Job::Original { workload, .. } if is_given_back(workload) => {
+            Job::Original { workload, .. } if is_being_released(workload) => {
                 Some(self.workloads.replicas.check_and_pass(workload).await.map_err(EngineError::unavailable)?)
             }
             _ => None,

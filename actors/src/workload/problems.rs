@@ -146,10 +146,10 @@ fn original(workload: &WorkloadStatus) -> Option<(Kind, String, String)> {
 fn services(workload: &WorkloadStatus) -> Option<(Kind, String, String)> {
     let serving = workload.replicas.iter().filter(|replica| replica.obstacle.is_none());
     let all = serving.flat_map(|replica| replica.services.iter().map(move |service| (&replica.node, service)));
-    let troubled: Vec<_> = all.filter(|(_, service)| service.has_trouble).collect();
+    let with_problems: Vec<_> = all.filter(|(_, service)| service.has_trouble).collect();
     let name = &workload.name;
-    let first = &troubled.first()?.1.name;
-    let lines = troubled.iter().map(|(node, service)| format!("{} on {node} {}", service.name, service.state));
+    let first = &with_problems.first()?.1.name;
+    let lines = with_problems.iter().map(|(node, service)| format!("{} on {node} {}", service.name, service.state));
     let message = format!("workload {name} is serving, but some of its services have problems: {}", some(lines));
     let hint = format!("See the service's output: postroad workload logs {name} --service {first}");
     Some((persistent(Severity::Degraded, "WORKLOAD_SERVICE"), message, hint))

@@ -103,7 +103,7 @@ pub(super) struct Replicas {
     /// Lock order: take this lock before `running`.
     one_offs: Mutex<OneOffs>,
     /// Held while an actor is notified about a replica or the preparer's results, to keep the notifications in order.
-    informing: Mutex<()>,
+    notify_lock: Mutex<()>,
     /// Whether the node is stopping. Its replicas keep running, but none is started or gets new connections.
     is_stopping: AtomicBool,
     /// Each workload's start count and recent resource usage.
@@ -181,7 +181,7 @@ impl Replicas {
             findings: Mutex::default(),
             running: Mutex::new(slots),
             one_offs: Mutex::new(OneOffs::new(one_offs, node.wall())),
-            informing: Mutex::default(),
+            notify_lock: Mutex::default(),
             is_stopping: AtomicBool::default(),
             usage: Mutex::default(),
             failures: Mutex::default(),
@@ -333,7 +333,7 @@ impl Replicas {
     /// Tells the checker which replica to check now.
     pub(super) fn notify_checker(&self, workload: &Name) {
         // The lock keeps an older state from overtaking a newer one.
-        let _in_order = lock(&self.informing);
+        let _in_order = lock(&self.notify_lock);
         if let Some(checker) = addresses::checker(&self.node.registry, workload) {
             let _ = checker.send(CheckerEvent::Changed { replica: self.watched(workload) });
         }

@@ -30,25 +30,25 @@ fn noted(id: &'static str, restart: Restart, notes: &Notes) -> ChildSpec {
     let notes = notes.clone();
     ChildSpec::actor(id, restart, move |_| {
         lock(&notes).push(format!("+{id}"));
-        Ok((TestBehavior::default(), NotedDoer { id, notes: notes.clone(), doer: TestHandler::default() }))
+        Ok((TestBehavior::default(), RecordingHandler { id, notes: notes.clone(), inner: TestHandler::default() }))
     })
 }
 
-struct NotedDoer {
+struct RecordingHandler {
     id: &'static str,
     notes: Notes,
-    doer: TestHandler,
+    inner: TestHandler,
 }
 
-impl crate::actor::EffectHandler<TestBehavior> for NotedDoer {
+impl crate::actor::EffectHandler<TestBehavior> for RecordingHandler {
     type Reply = u64;
 
     fn handle_effect(&mut self, effect: Effect, me: &Handle<TestBehavior, u64>) {
-        self.doer.handle_effect(effect, me);
+        self.inner.handle_effect(effect, me);
     }
 }
 
-impl Drop for NotedDoer {
+impl Drop for RecordingHandler {
     fn drop(&mut self) {
         lock(&self.notes).push(format!("-{}", self.id));
     }

@@ -56,7 +56,7 @@ fn run(guard: &FlowGuard, mut splice: Splice) -> impl Future<Output = FlowEnd> +
             spliced = &mut splice => {
                 return if let SpliceEnd::Reset(_, kind) = spliced.end { FlowEnd::TcpReset(kind) } else { FlowEnd::Finished };
             }
-            () = local.worker_leaves() => {}
+            () = local.wait_for_handover() => {}
         }
         let parcel = route.and_then(|route| splice_parcel::pack::<Route>(route, splice));
         lock(&local.state).parcels.extend(parcel);
@@ -70,7 +70,7 @@ fn run(guard: &FlowGuard, mut splice: Splice) -> impl Future<Output = FlowEnd> +
 pub(in crate::relays) async fn deposit(context: &RelaysContext) -> io::Result<()> {
     let local = &context.flows.local;
     lock(&local.state).is_leaving = true;
-    local.leaves.notify_waiters();
+    local.handover_started.notify_waiters();
     while local.count() > 0 {
         local.emptied.notified().await;
     }

@@ -12,7 +12,7 @@ use crate::ports::handover::Parcel;
 pub(in crate::relays) struct LocalFlows {
     pub(super) state: Mutex<State>,
     /// Notified when the worker starts handing these flows over.
-    pub(super) leaves: Notify,
+    pub(super) handover_started: Notify,
     /// Notified when the last flow has stopped after that.
     pub(super) emptied: Notify,
 }
@@ -29,10 +29,10 @@ impl LocalFlows {
         lock(&self.state).running
     }
 
-    pub(super) async fn worker_leaves(&self) {
-        let leaves = self.leaves.notified();
+    pub(super) async fn wait_for_handover(&self) {
+        let handover_started = self.handover_started.notified();
         if !lock(&self.state).is_leaving {
-            leaves.await;
+            handover_started.await;
         }
     }
 }

@@ -30,8 +30,9 @@ pub(super) fn find(status: &Status, input: &StatusInput<'_>, collector: &mut Pro
     for (node, report) in input.reports.iter().filter(|(node, _)| **node != input.me) {
         for (link, failure) in &report.failing_listeners {
             // Accept a node's report only for its current listen address.
-            let is_meant = |listen: &String| listen.split_whitespace().next() == Some(&failure.address);
-            let link = agreed.links.get(link).filter(|record| record.spec.consumers.get(node).is_some_and(is_meant));
+            let matches_address = |listen: &String| listen.split_whitespace().next() == Some(&failure.address);
+            let link =
+                agreed.links.get(link).filter(|record| record.spec.consumers.get(node).is_some_and(matches_address));
             if let Some(link) = link {
                 add_to_fleet(collector, input, *node, link.name.as_str(), &failure.address, &failure.reason);
             }

@@ -83,7 +83,7 @@ pub(super) async fn disable_restart_policies(
     Ok(containers)
 }
 
-fn state_at_rest(original: &Original, containers: &[Container]) -> OriginalState {
+fn inactive_state(original: &Original, containers: &[Container]) -> OriginalState {
     if containers.len() == original.containers.len() { OriginalState::Stopped } else { OriginalState::Lost }
 }
 
@@ -100,7 +100,7 @@ pub(super) async fn reconcile(
         OriginalOrder::TakeOver => {
             let containers = disable_restart_policies(host, workload, original).await?;
             let is_waiting = containers.iter().any(may_run);
-            (if is_waiting { OriginalState::Waiting } else { state_at_rest(original, &containers) }, None)
+            (if is_waiting { OriginalState::Waiting } else { inactive_state(original, &containers) }, None)
         }
         OriginalOrder::Keep => keep(host, workload, original).await?,
     };
@@ -147,7 +147,7 @@ async fn keep(
             original.name
         )
     });
-    Ok((state_at_rest(original, &containers), conflict.or(restarted).or(unsealed)))
+    Ok((inactive_state(original, &containers), conflict.or(restarted).or(unsealed)))
 }
 
 /// Whether a replica of the workload runs the original, or may start it.
@@ -196,11 +196,11 @@ async fn stop_new_containers(host: &Host, workload: &Name, original: &Original) 
     let running =
         host.engine.inspect(if is_project { Selection::Project(name) } else { Selection::Named(name) }).await?;
     // A service that was not running at adoption, such as a migration, does not replace anything.
-    let is_newcomer = |container: &&Container| {
+    let is_new_container = |container: &&Container| {
         original.containers.iter().all(|recorded| recorded.id != container.id)
             && (!is_project || original.containers.iter().any(|recorded| recorded.service == container.service))
     };
-    for container in running.iter().filter(is_newcomer) {
+    for container in running.iter().filter(is_new_container) {
         host.known(workload, |known| known.new_containers.insert(container.id.clone()));
         foreign::stop(host, workload, &container.id, &container.name).await?;
         // Compose stopped the workload's container in order to replace it, so that container is started again.

@@ -97,7 +97,7 @@ impl ProjectHandle for Replica {
     }
 
     fn is_on_trial(&self, service: &str) -> bool {
-        self.state().project.as_ref().is_some_and(|project| project.services.blames_version(service))
+        self.state().project.as_ref().is_some_and(|project| project.services.counts_against_version(service))
     }
 
     fn is_serving_during_update(&self) -> bool {

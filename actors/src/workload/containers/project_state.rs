@@ -40,7 +40,7 @@ pub(super) struct Project {
 /// Whether a new replica gets persistent containers, which later replicas reuse. That is not allowed under a lease,
 /// because a container keeps the epoch (a fencing token) that it was created with. It is also not possible with scratch
 /// volumes, which are new for each replica.
-pub(super) fn is_to_last(start: &ReplicaStart) -> bool {
+pub(super) fn is_persistent(start: &ReplicaStart) -> bool {
     let mut mounts = start.program.containers.iter().flat_map(|containers| &containers.mounts);
     let has_scratch = mounts.any(|mount| mount.kind == MountKind::Scratch);
     start.program.workload_kind().has_services() && start.setup.has_level_4 && !start.setup.has_lease && !has_scratch

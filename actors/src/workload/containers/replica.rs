@@ -20,7 +20,7 @@ use postroad_runtime::locks::lock;
 use postroad_transport::network::{Pending, TcpStream};
 use tokio::sync::Notify;
 
-use super::{project_state::is_to_last, replica_state::State, services::Choice};
+use super::{project_state::is_persistent, replica_state::State, services::Choice};
 use crate::ports::{
     command::{CommandFuture, CommandRequest, StartedCommand},
     driver::ContainerHandle,
@@ -87,7 +87,7 @@ impl Replica {
         others: &[Arc<Self>],
     ) -> Arc<Self> {
         let takes_over = start.setup.original.as_ref().is_some_and(|view| view.order == OriginalOrder::TakeOver);
-        let may_restart_original = start.setup.original.is_some() && is_to_last(start);
+        let may_restart_original = start.setup.original.is_some() && is_persistent(start);
         let is_original = (takes_over || may_restart_original) && !others.iter().any(|other| other.is_original());
         let replica = Self::new(id, engine, clock, State::new(start.deadline, is_original));
         replica.set_program(&start.program);

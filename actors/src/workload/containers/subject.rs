@@ -9,7 +9,7 @@ use super::{
     host::Host,
     launch::first_process,
     original,
-    project_state::{is_to_last, terms},
+    project_state::{is_persistent, terms},
     replica::Replica,
 };
 use crate::ports::{
@@ -85,7 +85,7 @@ async fn try_to_choose(
         has_project_networks: start.setup.has_level_4,
         ..HeldProject::default()
     };
-    if is_to_last(start) {
+    if is_persistent(start) {
         held.lasting = json!([start.setup.added, held.terms]).to_string();
     }
     if let Some(ProjectNotes { originals, adopted, .. }) = earlier {

@@ -150,8 +150,8 @@ fn failing_workload(
     let failures: Failures<'_> = failures.iter().copied().filter(|(node, _)| !is_closed(*node)).collect();
     let Some((first, _)) = failures.first() else { return };
     let is_path = failures.iter().all(|(_, failing)| failing.symptom == FailureSymptom::Unreached);
-    let is_spared = |consumer: &NodeId| failures.iter().all(|(node, _)| node != consumer);
-    let is_partial = is_path && record.spec.consumers.keys().any(is_spared);
+    let is_unaffected = |consumer: &NodeId| failures.iter().all(|(node, _)| node != consumer);
+    let is_partial = is_path && record.spec.consumers.keys().any(is_unaffected);
     let severity = if is_partial { Severity::Degraded } else { Severity::Failing };
     let hint = if is_path {
         format!(

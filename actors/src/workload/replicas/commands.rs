@@ -42,7 +42,7 @@ impl Replicas {
         let running = async move {
             let StartedCommand { mut output, control, .. } = starting.await?;
             let mut kept = KeptOutput::default();
-            let attending = async {
+            let run_to_exit = async {
                 while let Some(part) = output.recv().await {
                     let part = part?;
                     kept.add(part.is_error, &part.bytes);
@@ -52,7 +52,7 @@ impl Replicas {
             let exit_code = tokio::select! {
                 biased;
                 () = sleep(&*node.clock, timeout) => control.kill().await.map(|()| None)?,
-                status = attending => Some(status?),
+                status = run_to_exit => Some(status?),
             };
             Ok::<_, String>(kept.with(exit_code))
         };

@@ -205,8 +205,8 @@ impl Replicas {
         }
     }
 
-    fn one_off_keepers(&self, is_meant: impl Fn(&TrackedOneOff) -> bool) -> Vec<Arc<dyn ReplicaHandle>> {
-        lock(&self.one_offs).live().iter().filter(|kept| is_meant(kept)).map(|kept| Arc::clone(&kept.keeper)).collect()
+    fn one_off_keepers(&self, predicate: impl Fn(&TrackedOneOff) -> bool) -> Vec<Arc<dyn ReplicaHandle>> {
+        lock(&self.one_offs).live().iter().filter(|kept| predicate(kept)).map(|kept| Arc::clone(&kept.keeper)).collect()
     }
 
     /// The keepers of a workload's one-offs that have one of these purposes.
@@ -251,8 +251,8 @@ impl Replicas {
         let is_beside = |kept: &TrackedOneOff| {
             kept.workload == *workload && (kept.beside == Some(epoch) || kept.purpose == Purpose::Found)
         };
-        let goes_on = |kept: &TrackedOneOff| has_failed && kept.purpose == Purpose::BeforeRollout;
-        for kept in lock(&self.one_offs).kept.iter().filter(|kept| is_beside(kept) && !goes_on(kept)) {
+        let keeps_running = |kept: &TrackedOneOff| has_failed && kept.purpose == Purpose::BeforeRollout;
+        for kept in lock(&self.one_offs).kept.iter().filter(|kept| is_beside(kept) && !keeps_running(kept)) {
             kept.is_aborted.store(true, Ordering::Relaxed);
             kept.keeper.order(Order::Stop);
         }

@@ -36,8 +36,8 @@ impl Serving {
     /// Whether a connection to this target may get another request. `now` is the target that currently serves, and
     /// `reuses` is how often the connection has been reused so far.
     pub(crate) fn allows_reuse(self, now: Option<Self>, reuses: u32) -> bool {
-        let is_used_up = self.is_scaled && reuses >= SCALED_REQUESTS_MAX - 1;
-        self.generation.is_some() && now == Some(self) && !is_used_up
+        let is_exhausted = self.is_scaled && reuses >= SCALED_REQUESTS_MAX - 1;
+        self.generation.is_some() && now == Some(self) && !is_exhausted
     }
 }
 

@@ -34,7 +34,7 @@ impl Replicas {
     /// as soon as that version is prepared.
     pub(in crate::workload) fn notify_starter(&self, workload: &Name) {
         // The lock keeps an older state from overtaking a newer one.
-        let in_order = lock(&self.informing);
+        let in_order = lock(&self.notify_lock);
         let Some(accepted) = self.node.snapshot() else { return };
         let view = &accepted.content.workloads;
         let has_data = self.custody(workload).is_some();

@@ -58,7 +58,7 @@ pub enum Tried<'a> {
 }
 
 impl Tried<'_> {
-    fn puts_last(self, node: NodeId) -> bool {
+    fn deprioritizes(self, node: NodeId) -> bool {
         matches!(self, Self::Last(nodes) if nodes.contains(&node))
     }
 
@@ -207,7 +207,7 @@ fn order_replicas(routing: &Routing, own: &OwnLink, replicas: &TargetsView, trie
                 routing.links.reaches(node)
             },
             load: loads.get(&node).copied().unwrap_or_default(),
-            was_tried: replicas.failed == Some(node) || tried.puts_last(node),
+            was_tried: replicas.failed == Some(node) || tried.deprioritizes(node),
             chance: routing.node.entropy.next_u64(),
             has_trial,
         });

@@ -57,16 +57,16 @@ pub(super) async fn follow(routing: Arc<Routing>, own: LinkId) {
 
 /// Sleeps until there may be something to check. Returns false immediately if there already is.
 async fn rest(routing: &Routing, own: LinkId) -> bool {
-    let mut has_rested = false;
+    let mut has_slept = false;
     loop {
         // Subscribe before the test below, so that no change between the two is missed.
         let connection = routing.places.next_connection(own);
         let changed = routing.links.changed();
         let seeks = |link: OwnLink| routing.replicas(&link.name).is_none() && is_lost(routing, own);
         if is_used(routing, own) || followed(routing, own).is_some_and(seeks) {
-            return has_rested;
+            return has_slept;
         }
-        has_rested = true;
+        has_slept = true;
         tokio::select! {
             biased;
             () = connection => break,

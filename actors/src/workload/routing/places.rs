@@ -21,7 +21,7 @@ pub(super) struct ReplicaPlaces {
     /// The activated spares, according to their voters. The snapshot does not list them among the replicas.
     stand_ins: Mutex<BTreeMap<Name, BTreeSet<NodeId>>>,
     /// Notified by the next connection of each link.
-    resting: Mutex<BTreeMap<LinkId, Arc<Notify>>>,
+    connection_waiters: Mutex<BTreeMap<LinkId, Arc<Notify>>>,
     /// Held by the connection that is next to retry, so that waiting connections retry one at a time.
     turn: tokio::sync::Mutex<()>,
 }
@@ -73,16 +73,16 @@ impl ReplicaPlaces {
 
     /// Records that the link has a new connection, or that an idle connection is reused.
     pub(super) fn note_connection(&self, own: LinkId) {
-        if let Some(resting) = lock(&self.resting).remove(&own) {
-            resting.notify_one();
+        if let Some(notify) = lock(&self.connection_waiters).remove(&own) {
+            notify.notify_one();
         }
     }
 
     /// Completes at the link's first connection after this call.
     pub(super) fn next_connection(&self, own: LinkId) -> impl Future<Output = ()> + use<> {
-        let resting = Arc::new(Notify::new());
-        lock(&self.resting).insert(own, Arc::clone(&resting));
-        resting.notified_owned()
+        let notify = Arc::new(Notify::new());
+        lock(&self.connection_waiters).insert(own, Arc::clone(&notify));
+        notify.notified_owned()
     }
 
     /// Records where the replica runs, and returns whether that changed.
@@ -98,7 +98,7 @@ impl ReplicaPlaces {
 
     pub(super) fn retain(&self, exists: impl Fn(LinkId) -> bool) {
         lock(&self.places).retain(|own, _| exists(*own));
-        lock(&self.resting).retain(|own, _| exists(*own));
+        lock(&self.connection_waiters).retain(|own, _| exists(*own));
     }
 }
 

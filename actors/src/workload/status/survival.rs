@@ -200,8 +200,12 @@ impl View<'_> {
         }
         let mut nodes = Vec::new();
         for spare in &record.spares.nodes {
-            let knows_it = self.input.reports.get(&spare.node).is_some_and(|report| report.snapshot >= spare.named);
-            if knows_it && record.may_step_in(spare) && self.why_no_spare(&status.name, record, spare.node).is_none() {
+            let has_current_snapshot =
+                self.input.reports.get(&spare.node).is_some_and(|report| report.snapshot >= spare.named);
+            if has_current_snapshot
+                && record.may_step_in(spare)
+                && self.why_no_spare(&status.name, record, spare.node).is_none()
+            {
                 nodes.push(self.input.name(spare.node));
             }
         }

@@ -115,8 +115,8 @@ impl Services {
         let unhealthy_since =
             if self.stopped_manually().is_some() { now } else { uptime.unhealthy_since.unwrap_or(now) };
         let may_restart = !service.is_one_off && service.restart != Some(RestartPolicy::No);
-        let may_heal = uptime.was_healthy && !is_main && may_restart && self.stopped_manually().is_none();
-        if may_heal && now.duration_since(unhealthy_since) >= self.timing.patience {
+        let may_restart_unhealthy = uptime.was_healthy && !is_main && may_restart && self.stopped_manually().is_none();
+        if may_restart_unhealthy && now.duration_since(unhealthy_since) >= self.timing.patience {
             return Lifecycle::Recovering;
         }
         Lifecycle::Running(Uptime { unhealthy_since: Some(unhealthy_since), ..uptime })
@@ -172,12 +172,12 @@ impl Services {
     /// Whether a service may have exited only because another service that started with it is not ready yet. Many
     /// projects rely on a restart policy for that instead of `depends_on`.
     fn may_have_started_early(&self, now: MonotonicTime, service: &Service) -> bool {
-        let is_coming_up = |other: &Service| {
+        let is_starting = |other: &Service| {
             let record = self.service_records.get(&other.name);
             other.name != service.name && record.is_some_and(|record| record.is_on_trial && record.failures == 0)
         };
         let limit = self.timing.start_period.unwrap_or(SETTLES_WITHIN);
-        service.restart.is_some() && now.duration_since(self.began) < limit && self.all.iter().any(is_coming_up)
+        service.restart.is_some() && now.duration_since(self.began) < limit && self.all.iter().any(is_starting)
     }
 
     /// Records a fault, and reports it as a failure if this version started the service and the service was not already
@@ -187,7 +187,7 @@ impl Services {
         let is_main = self.is_main(service);
         let record = self.service_records.entry(service.to_owned()).or_default();
         let has_exited = record.failures > 0 || record.progress.is_done();
-        let is_failure = if is_main { has_exited || !record.is_exempt } else { record.blames_version() };
+        let is_failure = if is_main { has_exited || !record.is_exempt } else { record.counts_against_version() };
         if is_failure {
             self.news.failure = Some(fault.clone());
         }

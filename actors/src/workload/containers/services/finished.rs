@@ -97,7 +97,7 @@ impl Services {
         let backoff = self.timing.backoff;
         for service in self.failed_one_offs() {
             let record = self.service_record(&service.name);
-            if record.blames_version() && now >= record.not_before {
+            if record.counts_against_version() && now >= record.not_before {
                 record.failures = record.failures.saturating_add(1);
                 record.not_before = now.saturating_add(backoff.wait(record.failures).max(REPORT_PAUSE_MIN));
                 self.news.failure = record.fault.clone();

@@ -143,8 +143,8 @@ impl Services {
     fn finish_replacing(&mut self) {
         let is_any_left = self.containers.iter().any(|container| self.has_name_conflict(container));
         // A container that is waiting for its backoff to end also counts as missing.
-        let is_any_lacking = self.due_creation(MonotonicTime::NEVER).is_some();
-        if !is_any_left && !is_any_lacking {
+        let is_any_missing = self.due_creation(MonotonicTime::NEVER).is_some();
+        if !is_any_left && !is_any_missing {
             self.phase = Phase::Settling;
             self.news.is_renewed = true;
         }

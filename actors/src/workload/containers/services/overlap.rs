@@ -168,11 +168,11 @@ impl Services {
     fn mark_service_as_old(&mut self, now: MonotonicTime, service: &Service) {
         let name = &service.name;
         let mut outdated = BTreeSet::new();
-        let mut well = BTreeSet::new();
+        let mut healthy_ids = BTreeSet::new();
         for container in self.desired(name).filter(|container| self.is_outdated(container, service)) {
             outdated.insert(container.id.clone());
             if self.can_keep_running(container) {
-                well.insert(container.id.clone());
+                healthy_ids.insert(container.id.clone());
             }
         }
         let has_old_containers = self.has_old_containers(name);
@@ -190,8 +190,8 @@ impl Services {
         } else if has_old_containers && !outdated.is_empty() {
             self.drain(name, outdated);
             self.switch(now, name, false);
-        } else if !well.is_empty() {
-            self.overlaps.entry(name.clone()).or_default().former = well;
+        } else if !healthy_ids.is_empty() {
+            self.overlaps.entry(name.clone()).or_default().former = healthy_ids;
             self.switch(now, name, false);
         }
     }

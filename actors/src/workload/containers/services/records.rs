@@ -170,7 +170,7 @@ pub(super) struct ServiceRecord {
 
 impl ServiceRecord {
     /// Whether a fault of this service is blamed on the replica's current version.
-    pub(super) const fn blames_version(&self) -> bool {
+    pub(super) const fn counts_against_version(&self) -> bool {
         self.is_on_trial && !self.is_exempt
     }
 }

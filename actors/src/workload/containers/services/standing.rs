@@ -160,8 +160,8 @@ impl Services {
     fn unsettled_reason(&self, now: MonotonicTime, service: &Service) -> Option<String> {
         let name = &service.name;
         let record = self.service_records.get(name)?;
-        let is_at_rest = record.progress.is_done() || self.stopped.contains_key(name);
-        if !record.is_on_trial || is_at_rest || record.fault.is_some() {
+        let is_done_or_stopped = record.progress.is_done() || self.stopped.contains_key(name);
+        if !record.is_on_trial || is_done_or_stopped || record.fault.is_some() {
             return None;
         }
         let awaits_verdict = self.health_checks(name).any(|health| health.is_healthy.is_none());
@@ -195,13 +195,13 @@ impl Services {
         self.containers.iter().any(|container| container.service == service && self.has_name_conflict(container))
     }
 
-    pub(in super::super) fn blames_version(&self, service: &str) -> bool {
-        self.service_records.get(service).is_some_and(ServiceRecord::blames_version)
+    pub(in super::super) fn counts_against_version(&self, service: &str) -> bool {
+        self.service_records.get(service).is_some_and(ServiceRecord::counts_against_version)
     }
 
     /// Whether any service has a fault that is blamed on the current version.
     pub(super) fn is_failing(&self) -> bool {
-        self.service_records.values().any(|record| record.blames_version() && record.fault.is_some())
+        self.service_records.values().any(|record| record.counts_against_version() && record.fault.is_some())
     }
 
     /// The current problem of a service, if any.

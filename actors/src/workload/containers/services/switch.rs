@@ -141,11 +141,11 @@ impl Services {
     /// to all of them.
     fn is_trial_over(&self, now: MonotonicTime) -> bool {
         let trial = self.rules.trial;
-        let is_through = |overlap: &Overlap| {
+        let has_finished_trial = |overlap: &Overlap| {
             overlap.former.is_empty() || (overlap.is_switched && now.duration_since(overlap.since) >= trial)
         };
         let may_be_rolled_back = self.is_failing() && !trial.is_zero();
-        self.overlaps.values().all(is_through)
+        self.overlaps.values().all(has_finished_trial)
             && !may_be_rolled_back
             && self.unsettled(now).is_none()
             && self.due_announcement().is_none()

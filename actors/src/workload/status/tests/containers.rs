@@ -87,9 +87,9 @@ fn original_status_comes_only_from_its_own_node() {
             containers(|record| record.adoption = Some(Adoption { original, state: adoption, is_stop_queued: false }));
         let [mut first, mut second] = [(); 2].map(|()| host(None, &[Prepared::Ready], None));
         let report = OriginalReport { added: Version(1), state, problem: problem.map(str::to_owned) };
-        let lie = OriginalReport { problem: Some("a lie".to_owned()), ..report.clone() };
+        let false_report = OriginalReport { problem: Some("a lie".to_owned()), ..report.clone() };
         first.workloads.originals.insert(api(), report);
-        second.workloads.originals.insert(api(), lie);
+        second.workloads.originals.insert(api(), false_report);
         with(agreed, first, second)
     };
     let paused = found(AdoptionState::Adopting, OriginalState::Waiting, Some("it is paused"));
