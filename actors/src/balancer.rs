@@ -72,8 +72,8 @@ use crate::{
     ports::{handover::Handover, sleep},
 };
 
-/// The kind under which the handover port keeps a standalone balancer's parcels. On a node, the kind is
-/// `balancer/NAME`.
+/// The handover port's key for the state and sockets (parcels) that a standalone balancer passes to the next worker. On
+/// a node, the key is `balancer/NAME`.
 const PARCEL_KIND: &str = "balancer";
 
 type Me = Handle<DatabaseBalancer, Report>;

@@ -1,4 +1,4 @@
-//! The traits with which a capability sends requests to relays and handles them there.
+//! The traits that a capability uses to send requests to relays and to handle them there.
 //!
 //! A request is sent as opaque bytes over the node's session with the relay.
 

@@ -192,7 +192,7 @@ impl Download<'_> {
                 Ok(ArchivePart::Missing { .. }) => return Ok(Some(format!("{source} does not have it"))),
                 Err(why) => return Ok(Some(why)),
             };
-            // Reject short parts, with which a control node could keep this node busy forever.
+            // Reject short parts, because a control node could use them to keep this node busy forever.
             let expected = total.saturating_sub(held.bytes).min(ARCHIVE_PART_BYTES);
             if *known.get_or_insert(total) != total || bytes.len() as u64 != expected {
                 return Ok(Some(format!("{source} sent a chunk of the wrong size")));

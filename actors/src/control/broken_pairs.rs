@@ -35,7 +35,7 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(2);
 /// With fewer control nodes, there is no third node that could take over.
 const MEMBERS_MIN: usize = 3;
 
-/// Transfers the leadership when this node is cut off from a follower that another voter can reach.
+/// Transfers leadership when this node is cut off from a follower that another voter can reach.
 pub(super) async fn move_leadership(context: Arc<ControlContext>, consensus: Consensus, actor: Handle<Leader>) {
     let mut leadership = consensus.leadership();
     let mut applied = consensus.applied();

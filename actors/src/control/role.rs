@@ -20,7 +20,7 @@ use crate::{context::NodeContext, ports::sleep};
 const RETRY_MIN: Duration = Duration::from_millis(100);
 const RETRY_MAX: Duration = Duration::from_secs(10);
 
-/// The role with which the node's next worker starts.
+/// The role that the node's next worker starts in.
 pub fn stored(node: &NodeContext) -> Role {
     highest_role(&node.stored_identity().roles)
 }

@@ -10,7 +10,7 @@ use postroad_cluster::{
 };
 use postroad_trust::{SigningKey, sign_grant, sign_revocations, sign_snapshot};
 
-/// The keys with which a certified control node signs.
+/// The signing keys of a certified control node.
 pub(super) struct Signer {
     /// The control node.
     pub(super) node: NodeId,

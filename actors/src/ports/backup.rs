@@ -107,7 +107,7 @@ pub struct Repository {
     /// The environment variables that restic needs to access the location, as a JSON object.
     pub variables: SecretValue,
     pub password: SecretValue,
-    /// The cluster id with which new snapshots are tagged. Set from format level 5.
+    /// The cluster id used to tag new snapshots. Set from format level 5.
     pub cluster: Option<ClusterId>,
 }
 

@@ -86,7 +86,7 @@ pub trait Engine: Send + Sync + fmt::Debug + 'static {
     /// restart policy.
     fn create(&self, plan: Arc<ContainerPlan>, epoch: Epoch, gate: Gate) -> EngineFuture<()>;
 
-    /// Starts those containers of a replica that have never been started.
+    /// Starts any of a replica's containers that have never been started.
     fn start(&self, plan: Arc<ContainerPlan>, epoch: Epoch, gate: Gate) -> EngineFuture<()>;
 
     /// Creates and starts a container for one command, and returns its ID. This call is never retried. The container is

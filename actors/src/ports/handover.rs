@@ -18,7 +18,7 @@ pub struct Parcel {
     pub connections: Vec<TcpStream>,
 }
 
-/// Keeps parcels while a node has no worker.
+/// Holds the state and sockets (parcels) that one worker passes to the next, while the node has no worker.
 pub trait Handover: Send + Sync + fmt::Debug + 'static {
     /// Deposits parcels for the next worker, and returns once they will survive this worker's exit. Nothing may read or
     /// write their connections afterward.

@@ -35,7 +35,7 @@ pub struct Initialized {
     pub authority: Authority,
 }
 
-/// The keys with which the first node will issue and sign. They are stored only with the cluster.
+/// The first node's issuing and signing keys. They are stored only with the cluster.
 pub struct FirstKeys(IssuingKeys);
 
 impl FirstKeys {

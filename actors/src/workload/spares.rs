@@ -1,4 +1,4 @@
-//! A relay's actor that votes on a workload's spares, and the functions with which spares and consumers query those
+//! A relay's actor that votes on a workload's spares, and the functions that spares and consumers use to query those
 //! voters.
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};

@@ -27,7 +27,7 @@ use crate::{
     relays::{RelaysContext, circuits::Circuit},
 };
 
-/// The kind under which the handover port keeps the parcels of flows.
+/// The handover port's key for the flow state and sockets (parcels) that are passed to the next worker.
 pub(super) const KIND: &str = "flow";
 
 /// Whether the other end of a circuit can detach flows. Releases that read only the first format level cannot.

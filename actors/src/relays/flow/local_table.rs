@@ -7,7 +7,7 @@ use tokio::sync::Notify;
 
 use crate::ports::handover::Parcel;
 
-/// The flows of a node that have both sockets here.
+/// The flows whose client and target sockets are both on this node.
 #[derive(Default)]
 pub(in crate::relays) struct LocalFlows {
     pub(super) state: Mutex<State>,

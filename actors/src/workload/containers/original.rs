@@ -26,7 +26,7 @@ use crate::ports::{
     services::{Announcement, Condition, Need},
 };
 
-/// The restart policy with which the engine leaves a stopped container alone.
+/// The restart policy that tells the engine never to restart a container.
 const NO_RESTART: &str = "no";
 
 /// How long sealing is retried before it is reported as a problem. Sealing fails until the engine has removed the

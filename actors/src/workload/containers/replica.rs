@@ -140,7 +140,7 @@ impl Replica {
         self.keeper().and_then(|keeper| keeper.project()).is_some_and(|held| !held.lasting.is_empty())
     }
 
-    /// The ID under which the engine knows its containers.
+    /// The ID that identifies this replica's containers to the engine.
     pub(super) fn id_on_engine(&self) -> ReplicaId {
         if self.is_lasting() { ReplicaId::lasting(self.id.workload.clone()) } else { self.id.clone() }
     }

@@ -97,7 +97,7 @@ impl OneOffs {
         Self { kept: found.into_iter().map(kill).collect(), deadlines: BTreeMap::new(), count: now.0 }
     }
 
-    /// The one-offs that are not proven to be gone.
+    /// The one-offs that have not been confirmed to be gone.
     fn live(&mut self) -> &[TrackedOneOff] {
         self.kept
             .retain(|kept| kept.keeper.ended().as_mut().poll(&mut Context::from_waker(Waker::noop())).is_pending());
