@@ -312,13 +312,13 @@ impl Sources {
 /// Returns `CONFIG_INVALID` with up to [`CONFIG_ERRORS_MAX`] errors, or `CONFIG_UNREADABLE` if the file cannot be read.
 pub fn load(sources: &Sources) -> Result<Loaded, Failure> {
     let (path, text) = read_file(sources)?;
-    let file::Content { mut values, mut lists, errors: mut complaints } =
+    let file::Content { mut values, mut lists, errors: mut config_errors } =
         file::read(&keys::NODE, &path, text.as_deref().unwrap_or_default());
-    complaints.extend(environment::read(sources, &mut values));
-    complaints.extend(protected::conflicts(&values));
+    config_errors.extend(environment::read(sources, &mut values));
+    config_errors.extend(protected::conflicts(&values));
     sources.apply_flags(&mut values);
-    if !complaints.is_empty() {
-        return Err(invalid(&complaints, EXAMPLE));
+    if !config_errors.is_empty() {
+        return Err(invalid(&config_errors, EXAMPLE));
     }
     let settings = resolve_values(sources, values)?;
     let mut config = config(&settings);
@@ -354,17 +354,17 @@ fn read_file(sources: &Sources) -> Result<(PathBuf, Option<String>), Failure> {
     }
 }
 
-pub fn invalid(complaints: &[ConfigError], example: &str) -> Failure {
-    let shown = complaints.iter().take(CONFIG_ERRORS_MAX);
+pub fn invalid(config_errors: &[ConfigError], example: &str) -> Failure {
+    let shown = config_errors.iter().take(CONFIG_ERRORS_MAX);
     let mut lines: Vec<String> = shown.clone().map(ConfigError::to_string).collect();
-    if complaints.len() > CONFIG_ERRORS_MAX {
-        lines.push(format!("and {} more", complaints.len() - CONFIG_ERRORS_MAX));
+    if config_errors.len() > CONFIG_ERRORS_MAX {
+        lines.push(format!("and {} more", config_errors.len() - CONFIG_ERRORS_MAX));
     }
     let message = lines.join("\n");
     let details = shown.map(ConfigError::json).collect::<Vec<_>>();
     let failure =
-        Failure::failed("CONFIG_INVALID", message).details(json!({ "errors": details, "count": complaints.len() }));
-    if complaints.iter().any(|error| error.is_unknown_name) {
+        Failure::failed("CONFIG_INVALID", message).details(json!({ "errors": details, "count": config_errors.len() }));
+    if config_errors.iter().any(|error| error.is_unknown_name) {
         return failure.hint(format!("To list all keys and their defaults, run: {example}"));
     }
     failure

@@ -136,8 +136,8 @@ impl LoggedBody {
     fn fail(&mut self, error: ContentError) -> Result<Frame<Bytes>, ContentError> {
         let of_client = error.downcast_ref::<BodyError>().copied();
         if let Some(entry) = &mut self.entry {
-            let blame = if of_client.is_some() { "" } else { "incomplete response from the replica: " };
-            entry.reason = Some(format!("{blame}{error}"));
+            let prefix = if of_client.is_some() { "" } else { "incomplete response from the replica: " };
+            entry.reason = Some(format!("{prefix}{error}"));
         }
         let status = of_client.map_or(StatusCode::BAD_GATEWAY, BodyError::status);
         if self.is_call { Ok(Frame::trailers(grpc::trailers(status))) } else { Err(error) }

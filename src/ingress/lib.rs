@@ -122,8 +122,8 @@ impl HttpServer {
         routing.ingress_setup.get_or_init(|| IngressSetup { listeners: addresses, needs_acme });
         let certificates = CertificateWatcher::new(config, node);
         // A TLS port reports problems with its certificates itself. Without such a port, they are checked here.
-        let mistake = if has_tls { None } else { certificates::check(config).err() };
-        if let Some(failure) = &mistake {
+        let config_error = if has_tls { None } else { certificates::check(config).err() };
+        if let Some(failure) = &config_error {
             tracing::warn!(code = %failure.code, "{failure}");
         }
         let proxy = Arc::new(Proxy::new(config, node));
@@ -138,7 +138,7 @@ impl HttpServer {
         let load = Load(listeners.iter().map(|listener| Arc::clone(&listener.slots)).collect());
         routing.ingress_load.get_or_init(|| Box::new(load));
         let ports = Arc::new(HttpPorts { listeners, certificates });
-        let behavior = Listeners::new(&desired, mistake.map(|failure| failure.message));
+        let behavior = Listeners::new(&desired, config_error.map(|failure| failure.message));
         if let Err(reason) = routing.start_ingress(behavior, ports.clone()) {
             tracing::error!(reason, "the ingress failed to start");
         }

@@ -144,7 +144,7 @@ pub fn read(schema: &'static Schema, path: &Path, text: &str) -> Content {
         Ok(document) => reader.sections(document.as_table()),
         Err(error) => reader.content.errors.push(error),
     }
-    reader.content.errors.stable_sort_by_key(|complaint| match complaint.location {
+    reader.content.errors.stable_sort_by_key(|config_error| match config_error.location {
         Location::File { line, column, .. } => (line, column),
         _ => (0, 0),
     });

@@ -18,7 +18,7 @@ pub fn expand_home(path: &Path) -> io::Result<PathBuf> {
     let mut parts = path.components();
     let Some(Component::Normal(first)) = parts.next() else { return Ok(path.to_owned()) };
     let rest = parts.as_path();
-    let is_alone = rest.as_os_str().is_empty();
+    let is_bare = rest.as_os_str().is_empty();
     let home_of = |user: nix::Result<Option<User>>| user.ok().flatten().map(|user| user.dir);
     let home = match first.to_str().unwrap_or_default() {
         "~" | "$HOME" | "${HOME}" => {
@@ -27,11 +27,11 @@ pub fn expand_home(path: &Path) -> io::Result<PathBuf> {
         }
         first => match first.strip_prefix('~').map(|user| home_of(User::from_name(user))) {
             Some(Some(home)) => Ok(home),
-            Some(None) if !is_alone => Err("the name after ~ is not a known user; use ~/ for your own home directory"),
+            Some(None) if !is_bare => Err("the name after ~ is not a known user; use ~/ for your own home directory"),
             _ => return Ok(path.to_owned()),
         },
     };
-    match home.map(|home| if is_alone { home } else { home.join(rest) }) {
+    match home.map(|home| if is_bare { home } else { home.join(rest) }) {
         Ok(expanded) if expanded.exists() || !path.exists() => Ok(expanded),
         Err(why) if !path.exists() => Err(io::Error::new(io::ErrorKind::NotFound, why)),
         _ => Ok(path.to_owned()),

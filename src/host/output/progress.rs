@@ -58,7 +58,7 @@ impl ProgressOutput {
     fn write(&self, text: &str, is_bar: bool) {
         let mut bar = self.bar.lock().unwrap_or_else(PoisonError::into_inner);
         let clear = if std::mem::replace(&mut *bar, is_bar) { CLEAR } else { "" };
-        let text = format!("{clear}{}", self.style.make_safe(text));
+        let text = format!("{clear}{}", self.style.sanitize(text));
         let _ = if self.to_stderr { put(io::stderr().lock(), &text) } else { put(io::stdout().lock(), &text) };
     }
 }

@@ -55,7 +55,7 @@ impl Style {
     }
 
     /// Sanitizes terminal control characters, except for newlines, tabs and this style's own color codes.
-    pub(super) fn make_safe(self, text: &str) -> Cow<'_, str> {
+    pub(super) fn sanitize(self, text: &str) -> Cow<'_, str> {
         const OWN: [&str; 8] = ["\n", "\t", "\x1b[0m", "\x1b[1m", "\x1b[2m", "\x1b[31m", "\x1b[32m", "\x1b[33m"];
         if self.colour { plain_except(text, &OWN) } else { plain_text(text) }
     }
@@ -98,7 +98,7 @@ pub fn print(result: &Result<Output, Failure>, json: bool) -> ExitCode {
 
 /// Sanitizes the text for a terminal. Redirected output is unchanged, because it may be a file such as an export.
 fn for_stdout(text: &str) -> Cow<'_, str> {
-    if io::stdout().is_terminal() { Style::of_terminal().make_safe(text) } else { Cow::Borrowed(text) }
+    if io::stdout().is_terminal() { Style::of_terminal().sanitize(text) } else { Cow::Borrowed(text) }
 }
 
 /// JSON only requires escaping the first 32 control characters. This escapes the rest too, without changing any value.

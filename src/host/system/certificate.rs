@@ -110,12 +110,14 @@ impl CertificateFiles {
         let signer = crypto::ring::default_provider().key_provider.load_private_key(private).map_err(|_| {
             wrong(key, &"the key must be RSA with 2,048 to 4,096 bits, ECDSA with P-256 or P-384, or Ed25519")
         })?;
-        let certified = CertifiedKey::new(chain, signer);
-        match certified.keys_match() {
-            Ok(()) | Err(Error::InconsistentKeys(InconsistentKeys::Unknown)) => Ok(Arc::new(certified)),
+        let certified_key = CertifiedKey::new(chain, signer);
+        match certified_key.keys_match() {
+            Ok(()) | Err(Error::InconsistentKeys(InconsistentKeys::Unknown)) => Ok(Arc::new(certified_key)),
             Err(Error::InconsistentKeys(_)) => {
-                let mut each =
-                    certified.cert.iter().map(|one| CertifiedKey::new(vec![one.clone()], Arc::clone(&certified.key)));
+                let mut each = certified_key
+                    .cert
+                    .iter()
+                    .map(|one| CertifiedKey::new(vec![one.clone()], Arc::clone(&certified_key.key)));
                 let why = if each.any(|one| one.keys_match().is_ok()) {
                     "the chain is in the wrong order: this host's own certificate must come first".to_owned()
                 } else {

@@ -97,7 +97,7 @@ impl Network for SystemNetwork {
 /// Adds the attempted operation to an error, and preserves the error kind so that callers can match on it.
 fn with_context(error: &io::Error, what: fmt::Arguments<'_>) -> io::Error {
     // A kernel without IPv6 returns `EAFNOSUPPORT`, for which the standard library has no error kind.
-    let lacks_family = error.raw_os_error() == Some(libc::EAFNOSUPPORT);
-    let kind = if lacks_family { io::ErrorKind::AddrNotAvailable } else { error.kind() };
+    let is_family_unsupported = error.raw_os_error() == Some(libc::EAFNOSUPPORT);
+    let kind = if is_family_unsupported { io::ErrorKind::AddrNotAvailable } else { error.kind() };
     io::Error::new(kind, format!("{what}: {error}"))
 }

@@ -29,11 +29,11 @@ impl Owner {
     /// create a directory in `/tmp`, and must not be able to obtain a node's keys that way.
     fn from_directory(data: &Path) -> Option<Self> {
         let found = fs::metadata(data).ok().filter(|found| found.is_dir() && found.uid() != 0)?;
-        let is_roots = |above: &Path| {
+        let is_root_owned = |above: &Path| {
             fs::metadata(above).is_ok_and(|metadata| metadata.uid() == 0 && metadata.mode() & 0o022 == 0)
         };
-        let ways = [path::absolute(data).ok()?, data.canonicalize().ok()?];
-        if !Uid::effective().is_root() || !ways.iter().flat_map(|way| way.ancestors().skip(1)).all(is_roots) {
+        let paths = [path::absolute(data).ok()?, data.canonicalize().ok()?];
+        if !Uid::effective().is_root() || !paths.iter().flat_map(|path| path.ancestors().skip(1)).all(is_root_owned) {
             return None;
         }
         let user = Uid::from_raw(found.uid());

@@ -26,11 +26,11 @@ impl Runtimes {
 
     /// Runs a node to completion on the actor runtime. `life` receives the packet runtime.
     pub fn run<T, F: Future<Output = T>>(self, life: impl FnOnce(Handle) -> F) -> T {
-        let lived = self.actors.block_on(life(self.io.handle().clone()));
+        let output = self.actors.block_on(life(self.io.handle().clone()));
         // At most a name lookup is still running, and its result is no longer needed.
         self.io.shutdown_background();
         self.actors.shutdown_background();
-        lived
+        output
     }
 }
 

@@ -132,7 +132,7 @@ impl OpenConnections {
             ending.clone()
         };
         let rest = requests.saturating_sub(streams);
-        for (stage, lasts) in
+        for (stage, duration) in
             [(Stage::Draining, streams), (Stage::ClosingStreams, rest), (Stage::Cut, FORCE_CLOSE_TIMEOUT)]
         {
             if stage == Stage::Cut {
@@ -146,7 +146,7 @@ impl OpenConnections {
                     cohort.closed().await;
                 }
             };
-            if timeout(lasts, closed).await.is_ok() {
+            if timeout(duration, closed).await.is_ok() {
                 return;
             }
         }

@@ -201,10 +201,10 @@ pub(super) fn restore(head: &mut Parts) -> Result<(), InvalidTarget> {
     if head.uri.path() != "/" {
         return Ok(());
     }
-    let carrier = const { HeaderName::from_static(PATH_HEADER) };
+    let path_header = const { HeaderName::from_static(PATH_HEADER) };
     // Only the last value was added here. Any others came from the client.
-    let written = head.headers.get_all(&carrier).iter().next_back().cloned().ok_or(InvalidTarget)?;
-    head.headers.remove(carrier);
+    let written = head.headers.get_all(&path_header).iter().next_back().cloned().ok_or(InvalidTarget)?;
+    head.headers.remove(path_header);
     if !matches!(written.as_bytes(), [b'/' | b'?', ..] | b"*") {
         return Err(InvalidTarget);
     }

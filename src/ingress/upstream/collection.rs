@@ -47,7 +47,7 @@ pub(super) enum WaitPolicy {
     None,
     Limited {
         pause: Duration,
-        in_all: Duration,
+        total: Duration,
     },
     /// For as long as `http.client_timeout_seconds` allows.
     Full,
@@ -69,7 +69,7 @@ impl BufferPolicy {
         }
         let is_complete = configured_bytes.is_some() || DOCUMENTS.iter().any(|end| kind.ends_with(end));
         let wait_policy =
-            if is_complete { WaitPolicy::Full } else { WaitPolicy::Limited { pause: PAUSE_MAX, in_all: WAIT_MAX } };
+            if is_complete { WaitPolicy::Full } else { WaitPolicy::Limited { pause: PAUSE_MAX, total: WAIT_MAX } };
         Self { bytes_max: at_least(MEASURED_BYTES_MAX), wait_policy }
     }
 }
@@ -85,7 +85,7 @@ mod tests {
         let held = 64 << 10;
         let measured = 1 << 20;
         let requested = 5 << 20;
-        let limited = WaitPolicy::Limited { pause: PAUSE_MAX, in_all: WAIT_MAX };
+        let limited = WaitPolicy::Limited { pause: PAUSE_MAX, total: WAIT_MAX };
         for (kind, has_length, configured_bytes, is_http2, bytes_max, wait_policy) in [
             ("image/png", true, None, false, held, WaitPolicy::Full),
             ("image/png", true, Some(requested), false, requested, WaitPolicy::Full),

@@ -99,8 +99,8 @@ async fn next_frame(
         polled => polled,
     });
     match wait_policy {
-        WaitPolicy::Limited { pause, in_all } => {
-            let until = (Instant::now() + pause).min(started + in_all);
+        WaitPolicy::Limited { pause, total } => {
+            let until = (Instant::now() + pause).min(started + total);
             Box::pin(timeout_at(until, next)).await.unwrap_or_default().transpose()
         }
         WaitPolicy::None | WaitPolicy::Full => next.await.transpose(),

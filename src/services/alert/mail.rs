@@ -86,11 +86,11 @@ impl Mailer {
     pub(super) async fn send(&self, outgoing: &OutgoingAlert) -> Result<(), DeliveryError> {
         let known = lock(&self.unfinished).iter().find(|(id, _)| *id == outgoing.id).map(|(_, known)| known.clone());
         let mut results = known.unwrap_or_default();
-        let places: Vec<usize> =
+        let indices: Vec<usize> =
             (0..self.to.len()).filter(|at| !results.get(at).is_some_and(is_final_result)).collect();
-        let to: Vec<&Address> = places.iter().map(|at| &self.to[*at].email).collect();
+        let to: Vec<&Address> = indices.iter().map(|at| &self.to[*at].email).collect();
         let sent = self.server.send(&self.from.email, &to, &self.mail(outgoing)?.formatted()).await;
-        results.extend(places.into_iter().zip(sent.unwrap_or_else(|error| vec![Err(error); to.len()])));
+        results.extend(indices.into_iter().zip(sent.unwrap_or_else(|error| vec![Err(error); to.len()])));
         let summary = summary(&results);
         let mut unfinished = lock(&self.unfinished);
         unfinished.retain(|(id, _)| *id != outgoing.id);

@@ -138,8 +138,8 @@ impl Server {
         step(&format!("the sender {from}"), deadline, connection.command(sender)).await?;
         let mut results = Vec::new();
         for recipient in to {
-            let asking = connection.command(Rcpt::new((*recipient).clone(), Vec::new()));
-            results.push(step(&format!("the recipient {recipient}"), deadline, asking).await);
+            let request = connection.command(Rcpt::new((*recipient).clone(), Vec::new()));
+            results.push(step(&format!("the recipient {recipient}"), deadline, request).await);
         }
         if results.iter().any(Result::is_ok) {
             step("the mail", deadline, connection.command(Data)).await?;
@@ -154,10 +154,10 @@ impl Server {
 async fn step<T>(
     what: &str,
     deadline: Instant,
-    asking: impl Future<Output = Result<T, smtp::Error>>,
+    request: impl Future<Output = Result<T, smtp::Error>>,
 ) -> Result<(), DeliveryError> {
     let refused = |reason: &str| failed(format!("the mail server rejected {what}: {reason}"));
-    match timeout_at(deadline, asking).await {
+    match timeout_at(deadline, request).await {
         Ok(Ok(_)) => Ok(()),
         Ok(Err(error)) => Err(DeliveryError { is_final: error.is_permanent(), ..refused(&error.to_string()) }),
         Err(_) => Err(refused(dial::NO_ANSWER)),

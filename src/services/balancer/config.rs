@@ -150,15 +150,15 @@ fn read(path: &Path) -> Result<String, Failure> {
 /// # Errors
 /// Returns `CONFIG_INVALID` with every error in the file.
 pub fn parse(path: &Path, text: &str, list: NodeSource, password: Option<String>) -> Result<Config, Failure> {
-    let Content { values, mut lists, errors: mut complaints } = file::read(&SCHEMA, path, text);
+    let Content { values, mut lists, errors: mut config_errors } = file::read(&SCHEMA, path, text);
     let reader = Reader { values, path, text };
     let nodes = lists.remove("nodes").unwrap_or_default();
-    if complaints.is_empty() {
-        complaints.extend(reader.missing());
-        complaints.extend(reader.misplaced_nodes(list, nodes.len()));
+    if config_errors.is_empty() {
+        config_errors.extend(reader.missing());
+        config_errors.extend(reader.misplaced_nodes(list, nodes.len()));
     }
-    if !complaints.is_empty() {
-        return Err(invalid(&complaints, EXAMPLE));
+    if !config_errors.is_empty() {
+        return Err(invalid(&config_errors, EXAMPLE));
     }
     let nodes = nodes.into_iter().map(|(node, address)| (node, address.to_string())).collect_map();
     reader.config(nodes, password)
@@ -228,24 +228,25 @@ impl Reader<'_> {
     /// Returns errors for missing required keys and for inconsistent keys.
     fn missing(&self) -> Vec<ConfigError> {
         let end = self.text.trim_end().len();
-        let complaint = |sentence: &str, reason: &str| {
+        let config_error = |sentence: &str, reason: &str| {
             ConfigError::new(
                 Location::in_file(self.path, self.text, &(end..end)),
                 sentence.to_owned(),
                 reason.to_owned(),
             )
         };
-        let mut complaints = Vec::new();
+        let mut config_errors = Vec::new();
         let required = [("proxy", "rw"), ("monitor", "user")];
         for (section, name) in required.into_iter().filter(|(section, name)| self.value(section, name).is_none()) {
             let cause = SCHEMA.find(section, name).map_or("", |key| key.reason);
-            complaints.push(complaint(&format!("{section}.{name} is required"), cause));
+            config_errors.push(config_error(&format!("{section}.{name} is required"), cause));
         }
         let custom = self.text("proxy", "engine").as_deref() == Some("custom");
         if custom && self.value("custom", "query").is_none() {
-            complaints.push(complaint("custom.query is required for the custom engine", "this query is the probe"));
+            config_errors
+                .push(config_error("custom.query is required for the custom engine", "this query is the probe"));
         }
-        complaints
+        config_errors
     }
 
     fn engine(&self) -> Engine {

@@ -128,13 +128,13 @@ impl DatabaseProbe for QueueingProbe {
     fn probe(&self, address: SocketAddr) -> ProbeFuture<'_> {
         Box::pin(async move {
             let login = Login::new(address, self.probe.probes.settings());
-            let standing =
+            let active_rejection =
                 lock(&self.probe.refusal).as_ref().and_then(|refusal| refusal.active_rejection(&login, Instant::now()));
-            let may_log_in = standing.as_ref().is_none_or(|refused| refused.cause.affects_applications());
+            let may_log_in = active_rejection.as_ref().is_none_or(|refused| refused.cause.affects_applications());
             let mut attempt = self.queued.take(address).unwrap_or_else(|| {
                 let probe = Arc::clone(&self.probe);
                 let login = login.clone();
-                Attempt::new(address, Box::pin(async move { probe.run(login, standing).await }))
+                Attempt::new(address, Box::pin(async move { probe.run(login, active_rejection).await }))
             });
             tokio::select! {
                 biased;
@@ -160,22 +160,22 @@ impl DatabaseProbe for QueueingProbe {
 }
 
 impl SystemProbe {
-    /// Runs one probe. `standing` is the last login rejection, if it is still too early to retry the login.
-    async fn run(&self, login: Login, standing: Option<ProbeError>) -> ProbeResult {
+    /// Runs one probe. `active_rejection` is the last login rejection, if it is still too early to retry the login.
+    async fn run(&self, login: Login, active_rejection: Option<ProbeError>) -> ProbeResult {
         let address = login.address;
         let settings = Arc::clone(&login.settings);
         // Take the connection out, so that a canceled probe drops it and a concurrent probe opens its own.
         let mut idle = lock(&self.idle).take_if(|idle| idle.address == address);
         let fresh =
             |idle: &IdleConnection| idle.answered < PROBES_PER_CONNECTION && Arc::ptr_eq(&idle.settings, &settings);
-        if let Some(old) = idle.take_if(|idle| standing.is_some() || fresh(idle)) {
-            match self.run_probe(old, &login, standing).await {
+        if let Some(old) = idle.take_if(|idle| active_rejection.is_some() || fresh(idle)) {
+            match self.run_probe(old, &login, active_rejection).await {
                 // The server may have restarted and closed the connection. A new connection shows whether it is
                 // running.
                 Err(failure) if failure.cause == ProbeErrorKind::Connection => {}
                 outcome => return outcome,
             }
-        } else if let Some(refused) = standing {
+        } else if let Some(refused) = active_rejection {
             let listening = connect::check_listening(settings.source, address).await;
             return Err(listening.inspect_err(|failure| self.record_failure(&login, failure)).err().unwrap_or(refused));
         }

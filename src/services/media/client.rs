@@ -71,8 +71,8 @@ impl RequestError {
     }
 
     pub(super) fn message(&self) -> Message {
-        let may_pass = matches!(self.code, error::INTERNAL_ERROR | error::TIMEOUT);
-        Message::error(self.code, may_pass.then_some(RETRY_AFTER), &self.reason)
+        let is_transient = matches!(self.code, error::INTERNAL_ERROR | error::TIMEOUT);
+        Message::error(self.code, is_transient.then_some(RETRY_AFTER), &self.reason)
     }
 }
 
@@ -237,7 +237,7 @@ impl Client {
     /// Waits until another subscription may move. A client has only one place in the queue, however many subscriptions
     /// it has.
     pub(super) async fn wait_to_move(&self) {
-        let _place = self.moving.lock().await;
+        let _guard = self.moving.lock().await;
         self.proxy.throttle(&self.proxy.moves, MOVES_MAX).await;
     }
 

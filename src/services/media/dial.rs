@@ -84,13 +84,13 @@ impl Dialer {
         let connect = |address| async move {
             let endpoint = self.endpoint_for(address).map_err(|error| dial::plain(&error))?;
             let connecting = endpoint.connect_with(config.clone(), address, name).map_err(|error| error.to_string())?;
-            let unspoken =
+            let alpn_message =
                 || format!("it does not support draft {draft} over raw QUIC, which the media table requires");
             connecting.await.map_err(|error| match (tls.refusal(), &relay.fingerprint) {
                 (Some(reason), None) => {
                     format!("{reason}; a media relay with a self-signed certificate needs a fingerprint in the table")
                 }
-                _ => tls.quic_failure(&error, unspoken),
+                _ => tls.quic_failure(&error, alpn_message),
             })
         };
         let connection = dial::first_of(&addresses, DIAL_TIMEOUT, connect).await?;

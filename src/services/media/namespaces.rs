@@ -95,7 +95,7 @@ pub(super) async fn serve(
     };
     let response_due = Instant::now() + RESPONSE_TIMEOUT;
     loop {
-        let went_on = tokio::select! {
+        let handled = tokio::select! {
             biased;
             message = merger.stream.next() => merger.on_client(message).await,
             relays = client.proxy.wait_for(|routing, now| shared.newly_targeted(routing, now)) => {
@@ -108,7 +108,7 @@ pub(super) async fn serve(
             gone = merger.names.expired() => merger.withdraw(gone).await,
             Some((relay, event)) = events.recv() => merger.on_relay(relay, event).await,
         };
-        if went_on.is_err() {
+        if handled.is_err() {
             return Ok(());
         }
         merger.send_to_missing_relays();
@@ -155,14 +155,14 @@ impl Merger<'_> {
                 }
             }
             Event::Message(message) => {
-                let is_news = match message.kind {
+                let is_change = match message.kind {
                     kind::NAMESPACE => self.names.add(&message.body, relay),
                     // Do not forward a withdrawal from a relay that is no longer a target, because the namespace is
                     // moving to another relay.
                     kind::NAMESPACE_DONE => self.shared.is_targeted(&relay) && self.names.remove(&message.body, &relay),
                     _ => false,
                 };
-                if is_news {
+                if is_change {
                     self.stream.sender.send(&message).await?;
                 }
             }

@@ -69,11 +69,11 @@ async fn forward_to_publisher(
         exchange.relay(response, stream).await;
         return Ok(());
     }
-    let let_go = client.subscribed.insert((namespace.clone(), track.clone()), Arc::default());
+    let released = client.subscribed.insert((namespace.clone(), track.clone()), Arc::default());
     tokio::select! {
         biased;
         () = exchange.relay(response, stream) => {}
-        () = let_go.value.notified() => {}
+        () = released.value.notified() => {}
     }
     Ok(())
 }

@@ -152,9 +152,9 @@ async fn dispatch(
     let routing = client.proxy.balancer.routing();
     let placed = routing.place(client.proxy.balancer.now(), &request.namespace);
     let is_split = routing.table().is_some_and(|table| table.splits(&request.namespace));
-    let goes_everywhere = is_split && matches!(request.kind, kind::SUBSCRIBE_NAMESPACE | kind::PUBLISH_NAMESPACE);
-    let permits = goes_everywhere.then(|| client.split_requests.try_acquire()).transpose();
-    let _room = permits
+    let is_broadcast = is_split && matches!(request.kind, kind::SUBSCRIBE_NAMESPACE | kind::PUBLISH_NAMESPACE);
+    let permits = is_broadcast.then(|| client.split_requests.try_acquire()).transpose();
+    let _split_permit = permits
         .map_err(|_| RequestError::new(error::EXCESSIVE_LOAD, "too many prefixes that span multiple media relays"))?;
     match request.kind {
         kind::FETCH if let Some(subscription) = request.joins() => {

@@ -147,13 +147,13 @@ struct Listener {
 impl Listener {
     async fn run(self: Arc<Self>, endpoint: Endpoint) {
         let clients = Limiter::new(CLIENTS_MAX, CLIENTS_PER_ADDRESS_MAX);
-        let unproven = Arc::new(Semaphore::new(UNVALIDATED_MAX));
+        let unvalidated = Arc::new(Semaphore::new(UNVALIDATED_MAX));
         while let Some(incoming) = endpoint.accept().await {
             if *self.proxy.is_leaving.borrow() {
                 incoming.ignore();
                 continue;
             }
-            let permit = Arc::clone(&unproven).try_acquire_owned().ok();
+            let permit = Arc::clone(&unvalidated).try_acquire_owned().ok();
             if permit.is_none() && !incoming.remote_address_validated() {
                 let _ = incoming.retry();
             } else if let Some(counted) = clients.acquire(incoming.remote_address().ip(), false) {
@@ -165,16 +165,17 @@ impl Listener {
         }
     }
 
-    async fn serve(self: Arc<Self>, incoming: Incoming, _counted: Permit, unproven: Option<OwnedSemaphorePermit>) {
+    async fn serve(self: Arc<Self>, incoming: Incoming, _counted: Permit, unvalidated: Option<OwnedSemaphorePermit>) {
         let client = incoming.remote_address();
         let clients = &self.proxy.balancer.traffic.clients;
         let session = timeout(SETUP_TIMEOUT, Box::pin(self.handshake(incoming))).await;
-        drop(unproven);
+        drop(unvalidated);
         match session.unwrap_or_else(|late| Err(late.to_string())) {
             Ok((session, token)) => {
                 let address = session.connection.remote_address();
                 let dialled = session.connection.local_ip();
-                let _noted = token.and_then(|token| self.file.as_ref()?.register(&Client { address, dialled, token }));
+                let _registration =
+                    token.and_then(|token| self.file.as_ref()?.register(&Client { address, dialled, token }));
                 clients.fetch_add(1, Relaxed);
                 serve(Arc::clone(&self.proxy), session).await;
                 clients.fetch_sub(1, Relaxed);

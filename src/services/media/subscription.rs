@@ -41,7 +41,7 @@ pub(super) async fn serve(
         client,
         forwarded,
         current: first.backend.clone(),
-        must_leave: false,
+        must_migrate: false,
         began: None,
         retry_at: Instant::now(),
         failure: None,
@@ -115,11 +115,11 @@ impl Subscription<'_> {
     }
 
     async fn on_relay(&mut self, message: Result<Option<Message>, StreamError>) -> Result<(), StreamError> {
-        self.search.must_leave |= self.search.current.peer.go_away.initialized();
+        self.search.must_migrate |= self.search.current.peer.go_away.initialized();
         match message {
-            Ok(Some(message)) if message.kind == kind::GOAWAY => self.search.must_leave = true,
+            Ok(Some(message)) if message.kind == kind::GOAWAY => self.search.must_migrate = true,
             Ok(Some(done)) if done.kind == kind::PUBLISH_DONE => {
-                self.search.must_leave |= done.number() == Some(DONE_GOING_AWAY);
+                self.search.must_migrate |= done.number() == Some(DONE_GOING_AWAY);
                 self.source.ended = Some((Instant::now(), Some(done)));
             }
             Ok(Some(message)) => {
@@ -128,7 +128,7 @@ impl Subscription<'_> {
                 self.viewer.sender.send(&message).await?;
             }
             end => {
-                self.search.must_leave |= end == Err(StreamError::Closed);
+                self.search.must_migrate |= end == Err(StreamError::Closed);
                 self.source.ended = Some((Instant::now(), None));
             }
         }
@@ -196,7 +196,7 @@ struct Search<'a> {
     forwarded: ForwardedRequest,
     current: Backend,
     /// Whether the subscription must be recreated, even if only at the same relay.
-    must_leave: bool,
+    must_migrate: bool,
     began: Option<Instant>,
     retry_at: Instant,
     failure: Option<RequestError>,
@@ -216,7 +216,7 @@ impl<'a> Search<'a> {
         standby.spawn(Arc::clone(self.client).keep_standby_session(self.forwarded.clone(), backend.relay.clone()));
         self.forwarded.generation += 1;
         self.current = backend;
-        self.must_leave = false;
+        self.must_migrate = false;
         self.began = None;
         self.failure = None;
         Ok((Source { exchange, _counted: counted, _standby: standby, unanswered: 0, ended: None }, response))
@@ -226,7 +226,7 @@ impl<'a> Search<'a> {
     fn destination(&self, routing: &Routing, now: MonotonicTime) -> Option<Name> {
         match routing.place_open(now, &self.forwarded.request.namespace, &self.current.relay).ok()? {
             Some(placed) => Some(placed.relay),
-            None => self.must_leave.then(|| self.current.relay.clone()),
+            None => self.must_migrate.then(|| self.current.relay.clone()),
         }
     }
 
@@ -263,7 +263,7 @@ impl<'a> Search<'a> {
                 tokio::select! {
                     biased;
                     _ = proxy.wait_for(|routing, now| self.destination(routing, now)) => {}
-                    () = self.current.superseded(proxy), if !self.must_leave => self.must_leave = true,
+                    () = self.current.superseded(proxy), if !self.must_migrate => self.must_migrate = true,
                 }
                 continue;
             };

@@ -170,12 +170,12 @@ fn choose_without_update(directory: &Directory, host_program: &Path) -> Choice {
     let is_host_program_replaced = choice.host.is_some() && choice.host != choice.before.host;
     if is_host_program_replaced {
         // A host that has already switched back to its own binary keeps using it, regardless of its version.
-        let objection = if choice.before.is_overridden { None } else { host_program_rejection(host_program, version) };
-        let Some(objection) = objection else {
+        let rejection = if choice.before.is_overridden { None } else { host_program_rejection(host_program, version) };
+        let Some(rejection) = rejection else {
             let reason = format!("the host's own binary has changed since an update installed release {version}");
             return Choice { reason, overrides: true, ..choice };
         };
-        reason = format!("{reason}, and {} {objection}", host_program.display());
+        reason = format!("{reason}, and {} {rejection}", host_program.display());
     }
     if program::prepared(directory, id).is_none() {
         let reason = format!(

@@ -344,10 +344,10 @@ impl ReleaseStore for SystemReleases {
     fn go_back(&self, attempt: Attempt) -> ReleaseFuture<()> {
         self.exclusively(self.blocking(move |shared| {
             shared.change(attempt, |record| {
-                let is_there = |candidate: &&Program| {
+                let is_present = |candidate: &&Program| {
                     candidate.archive.is_none_or(|id| program::prepared(&shared.directory, id).is_some())
                 };
-                let previous = record.rollback_target().filter(is_there).ok_or_else(|| {
+                let previous = record.rollback_target().filter(is_present).ok_or_else(|| {
                     let hint = "Install the release that you want on that host from its package or tarball";
                     Refusal::new(code::RELEASE_NO_PREVIOUS, "this node has no previous release to roll back to", hint)
                 })?;

@@ -192,7 +192,7 @@ fn group_by_file_system(watched: Vec<WatchedPath>, probes: &BTreeMap<PathBuf, Pr
         let Some(measured) = probes.get(&path).and_then(|probe| probe.last.as_ref()) else { continue };
         let (position, usage) = match measured {
             Ok(found) => (*positions.entry(found.id).or_insert(disks.len()), found.usage.clone()),
-            Err(error) if role != DiskRole::Node && is_out_of_reach(error) => continue,
+            Err(error) if role != DiskRole::Node && is_inaccessible(error) => continue,
             Err(error) => (disks.len(), DiskUsage { error: Some(error.to_string()), ..DiskUsage::default() }),
         };
         if position == disks.len() {
@@ -206,7 +206,7 @@ fn group_by_file_system(watched: Vec<WatchedPath>, probes: &BTreeMap<PathBuf, Pr
 
 /// Whether the error is expected, and does not indicate a disk problem. A standby may not have the path yet, and a node
 /// without root privileges cannot enter the engine's directories.
-fn is_out_of_reach(error: &io::Error) -> bool {
+fn is_inaccessible(error: &io::Error) -> bool {
     matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::NotADirectory | io::ErrorKind::PermissionDenied)
 }
 

@@ -182,14 +182,20 @@ impl Launch {
         if let Some(identity) = &self.identity {
             // Make the user the owner of the standard streams. Otherwise the program could write to its output, but not
             // open it as `/dev/stdout`.
-            let give = |stream: BorrowedFd<'_>| fchown(stream, Some(identity.user), None);
-            let given = input.map_or(Ok(()), |input| give(input.as_fd()).and_then(|()| give(io::stderr().as_fd())));
-            given.and_then(|()| give(io::stdout().as_fd())).and_then(|()| identity.assume()).map_err(|error| {
-                let user = identity.user;
-                let group = identity.group;
-                let error = format!("could not switch to user {user} and group {group}: {error}");
-                StartError::not_set_up(error, "The node needs the capabilities CAP_CHOWN, CAP_SETUID and CAP_SETGID")
-            })?;
+            let chown_stream = |stream: BorrowedFd<'_>| fchown(stream, Some(identity.user), None);
+            let chowned = input
+                .map_or(Ok(()), |input| chown_stream(input.as_fd()).and_then(|()| chown_stream(io::stderr().as_fd())));
+            chowned.and_then(|()| chown_stream(io::stdout().as_fd())).and_then(|()| identity.assume()).map_err(
+                |error| {
+                    let user = identity.user;
+                    let group = identity.group;
+                    let error = format!("could not switch to user {user} and group {group}: {error}");
+                    StartError::not_set_up(
+                        error,
+                        "The node needs the capabilities CAP_CHOWN, CAP_SETUID and CAP_SETGID",
+                    )
+                },
+            )?;
             forbid_core_dumps()?;
         }
         // Open paths only after switching users, so that a workload cannot access anything that its user could not.

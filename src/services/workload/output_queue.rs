@@ -74,8 +74,8 @@ impl OutputQueue {
 
     fn push(&self, time: WallTime, text: &[u8]) {
         let state = lock(&self.state);
-        let patience = STALL_TIME.saturating_sub(state.writing_since.map_or(Duration::ZERO, |since| since.elapsed()));
-        let waited = self.changed.wait_timeout_while(state, patience, |state| state.bytes >= QUEUE_BYTES_MAX);
+        let time_left = STALL_TIME.saturating_sub(state.writing_since.map_or(Duration::ZERO, |since| since.elapsed()));
+        let waited = self.changed.wait_timeout_while(state, time_left, |state| state.bytes >= QUEUE_BYTES_MAX);
         let mut state = waited.unwrap_or_else(PoisonError::into_inner).0;
         if state.bytes >= QUEUE_BYTES_MAX {
             state.lost += text.len();

@@ -112,13 +112,13 @@ impl ProcessIdentity {
 
 /// Lists the descendants of a process, excluding zombies.
 fn descendants(ancestor: i32) -> Vec<i32> {
-    let living: Vec<(i32, i32)> =
+    let alive: Vec<(i32, i32)> =
         all().filter_map(|pid| stat(pid).filter(|stat| !stat.is_dead).map(|stat| (pid, stat.parent))).collect();
     let mut family = vec![ancestor];
     let mut next = 0;
     while next < family.len() {
         let parent = family[next];
-        family.extend(living.iter().filter(|(_, of)| *of == parent).map(|(pid, _)| pid));
+        family.extend(alive.iter().filter(|(_, of)| *of == parent).map(|(pid, _)| pid));
         next += 1;
     }
     family.split_off(1)

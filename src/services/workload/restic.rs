@@ -55,7 +55,7 @@ const DIRECTORY: &str = "restic";
 const OLDEST: Release = Release(0, 12, 1);
 
 /// The first version that can restore sparse files without filling their holes.
-const RESTORES_HOLES: Release = Release(0, 15, 0);
+const SPARSE_RESTORE_SINCE: Release = Release(0, 15, 0);
 
 /// The first version that can exclude an extended attribute from a restore.
 const EXCLUDES_ATTRIBUTES: Release = Release(0, 18, 0);
@@ -219,8 +219,8 @@ impl Restic {
         Self { repository, ..self.clone() }
     }
 
-    pub(super) fn restores_holes(&self) -> bool {
-        self.release >= RESTORES_HOLES
+    pub(super) fn supports_sparse_restore(&self) -> bool {
+        self.release >= SPARSE_RESTORE_SINCE
     }
 
     fn command(&self, call: &Call<'_>) -> Command {
@@ -442,7 +442,7 @@ impl Restic {
     /// Restores all files of a snapshot into an empty directory.
     pub(super) async fn restore(&self, snapshot: &Contents, target: &Path) -> Result<(), BackupError> {
         let mut call = Call::new(WorkKind::Awaited, &["restore", "--quiet", "--no-lock", &snapshot.id]);
-        if self.restores_holes() {
+        if self.supports_sparse_restore() {
             call = call.with("--sparse");
         }
         // Otherwise restic would try to remove the SELinux label of each new file, which the kernel does not allow.

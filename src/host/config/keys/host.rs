@@ -9,11 +9,11 @@ use crate::output::errors::Failure;
 
 /// Whether `text` is a `host:port` that other hosts can connect to.
 pub(super) fn is_host_port(text: &str) -> bool {
-    host_and_port("", text).is_ok() && why_impossible(text).is_none()
+    host_and_port("", text).is_ok() && invalid_reason(text).is_none()
 }
 
 /// If the host in a `host:port` looks like an IP address but cannot identify a host, returns the reason.
-pub(super) fn why_impossible(text: &str) -> Option<&'static str> {
+pub(super) fn invalid_reason(text: &str) -> Option<&'static str> {
     let (host, _) = text.rsplit_once(':')?;
     match host.trim_start_matches('[').trim_end_matches(']').parse::<IpAddr>().map(|ip| ip.to_canonical()) {
         Ok(ip) if ip.is_unspecified() => Some("this is a wildcard address for listening, not the address of a host"),
@@ -32,7 +32,7 @@ pub(super) fn why_impossible(text: &str) -> Option<&'static str> {
 /// # Errors
 /// `ADDRESS_INVALID`.
 pub fn refuse_impossible(text: &str) -> Result<(), Failure> {
-    let Some(why) = why_impossible(text.trim()) else { return Ok(()) };
+    let Some(why) = invalid_reason(text.trim()) else { return Ok(()) };
     Err(Failure::new(
         code::ADDRESS_INVALID.kind(),
         code::ADDRESS_INVALID,
@@ -78,7 +78,7 @@ mod tests {
     #[test]
     fn distinguishes_url_from_malformed_address() {
         for (text, expected) in [("http://127.0.0.1:8080/up", "a URL"), ("127.1:8080", "four numbers")] {
-            assert!(why_impossible(text).unwrap().contains(expected), "{text}");
+            assert!(invalid_reason(text).unwrap().contains(expected), "{text}");
         }
     }
 }

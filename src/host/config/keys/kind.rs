@@ -15,7 +15,7 @@ use postroad_cluster::{
 };
 
 use super::{
-    host::{is_host, is_host_port, is_url_host, why_impossible, wildcard_as_loopback},
+    host::{invalid_reason, is_host, is_host_port, is_url_host, wildcard_as_loopback},
     mailbox::split_mailbox,
 };
 use crate::input::{expand_home, trim_pasted};
@@ -160,7 +160,7 @@ impl Kind {
                 Ok(port) => return Err(with_address(port)),
                 Err(_) => text.parse::<SocketAddr>().is_ok(),
             },
-            Self::HostPort | Self::OwnPeer => match why_impossible(text) {
+            Self::HostPort | Self::OwnPeer => match invalid_reason(text) {
                 Some(why) => return Err(format!("{}; {why}", self.expected())),
                 None => is_host_port(text),
             },

@@ -152,12 +152,12 @@ impl TlsClient {
         Arc::clone(&self.config)
     }
 
-    /// Explains a failed QUIC handshake. `unspoken` supplies the message if the server rejects the ALPN protocol.
-    pub fn quic_failure(&self, error: &ConnectionError, unspoken: impl FnOnce() -> String) -> String {
+    /// Explains a failed QUIC handshake. `alpn_message` supplies the message if the server rejects the ALPN protocol.
+    pub fn quic_failure(&self, error: &ConnectionError, alpn_message: impl FnOnce() -> String) -> String {
         /// The QUIC error code for the TLS alert "no application protocol".
         const NO_PROTOCOL: u64 = 0x178;
         self.refusal().unwrap_or_else(|| match error {
-            ConnectionError::ConnectionClosed(close) if u64::from(close.error_code) == NO_PROTOCOL => unspoken(),
+            ConnectionError::ConnectionClosed(close) if u64::from(close.error_code) == NO_PROTOCOL => alpn_message(),
             other => other.to_string(),
         })
     }

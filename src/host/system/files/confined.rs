@@ -59,8 +59,8 @@ impl ConfinedFiles {
 
     /// Whether this is the empty, root-owned `lost+found` directory that exists when the data has its own file system.
     fn is_lost_and_found(&self, place: Place<'_>, wanted: &About, attributes: &Attributes) -> bool {
-        let is_as_made = (wanted.kind, wanted.user, wanted.group, wanted.mode) == (Kind::Directory, 0, 0, 0o700);
-        if place.path != b"lost+found" || !is_as_made || !attributes.is_empty() {
+        let has_mkfs_defaults = (wanted.kind, wanted.user, wanted.group, wanted.mode) == (Kind::Directory, 0, 0, 0o700);
+        if place.path != b"lost+found" || !has_mkfs_defaults || !attributes.is_empty() {
             return false;
         }
         match self.files.list(place) {

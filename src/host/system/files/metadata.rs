@@ -67,9 +67,9 @@ pub(super) fn about(stat: &Statx) -> About {
 /// numbers.
 pub(super) fn about_child(parent: &Statx, child: &Statx) -> About {
     let about = about(child);
-    let is_elsewhere = (child.stx_dev_major, child.stx_dev_minor) != (parent.stx_dev_major, parent.stx_dev_minor);
-    let is_mount =
-        child.stx_attributes.contains(StatxAttributes::MOUNT_ROOT) || (about.kind == Kind::Directory && is_elsewhere);
+    let is_other_device = (child.stx_dev_major, child.stx_dev_minor) != (parent.stx_dev_major, parent.stx_dev_minor);
+    let is_mount = child.stx_attributes.contains(StatxAttributes::MOUNT_ROOT)
+        || (about.kind == Kind::Directory && is_other_device);
     if is_mount { About { kind: Kind::Mount, ..about } } else { about }
 }
 

@@ -93,7 +93,7 @@ impl Channel {
         let all: Vec<_> = descriptors.iter().copied().chain(file.as_ref().map(AsFd::as_fd)).collect();
         let mut packets = all.chunks(PACKET_DESCRIPTORS_MAX);
         let last = packets.next_back().unwrap_or_default();
-        let _turn = lock(&self.sending);
+        let _guard = lock(&self.sending);
         packets.try_for_each(|some| self.send_packet(MORE, &[], some))?;
         if file.is_some() { self.send_packet(IN_FILE, &[], last) } else { self.send_packet(INLINE, &text, last) }
     }
@@ -192,13 +192,13 @@ mod tests {
         let (receiver, other) = Channel::pair().unwrap();
         let sender = Channel::new(other);
         let files: Vec<_> = (0..=u8::MAX).map(|number| memory_file([&[number][..]]).unwrap()).collect();
-        let lent: Vec<_> = files.iter().map(AsFd::as_fd).collect();
+        let borrowed: Vec<_> = files.iter().map(AsFd::as_fd).collect();
         let cases = [(0, 0), (INLINE_BYTES_MAX - 2, 1), (INLINE_BYTES_MAX - 1, 253), (1, 254), (1 << 20, 0)];
         assert!(matches!(receiver.try_receive::<String>(), Received::Nothing));
         for (bytes, count) in cases {
-            sender.send(&"a".repeat(bytes), &lent[..count]).unwrap();
+            sender.send(&"a".repeat(bytes), &borrowed[..count]).unwrap();
         }
-        sender.send(&7, &lent[..1]).unwrap();
+        sender.send(&7, &borrowed[..1]).unwrap();
         receiver.send(&"unread", &[]).unwrap();
         drop(sender);
         for (bytes, count) in cases {

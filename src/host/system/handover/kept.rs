@@ -66,24 +66,24 @@ impl Drop for Keeping {
     fn drop(&mut self) {
         let Some(KeptDescriptor { id, key, descriptor, .. }) = self.0.take() else { return };
         let Some(link) = link() else { return };
-        let mut stock = lock(&link.stock);
-        stock.unused.kept.insert(id, (key, descriptor));
-        if stock.is_settled {
-            link.close(&mut stock, id);
+        let mut inventory = lock(&link.inventory);
+        inventory.unused.kept.insert(id, (key, descriptor));
+        if inventory.is_settled {
+            link.close(&mut inventory, id);
         }
     }
 }
 
 /// Whether a descriptor that is dropped at this moment stays open for the next worker.
 pub fn outlasts_this_worker() -> bool {
-    link().is_some_and(|link| !lock(&link.stock).is_settled)
+    link().is_some_and(|link| !lock(&link.inventory).is_settled)
 }
 
 /// Takes the descriptor with this key, if the supervisor holds one that nothing in this worker uses.
 pub(crate) fn claim(key: &str) -> io::Result<Option<(OwnedFd, Keeping)>> {
     let Some(link) = link() else { return Ok(None) };
-    let mut stock = lock(&link.stock);
-    let unused = &mut stock.unused.kept;
+    let mut inventory = lock(&link.inventory);
+    let unused = &mut inventory.unused.kept;
     let found = unused.iter().find(|(_, (known, _))| known == key);
     let Some((&id, (_, descriptor))) = found else { return Ok(None) };
     // The copy is made first, so that the descriptor can still be claimed after an error.
@@ -97,9 +97,9 @@ pub(crate) fn claim(key: &str) -> io::Result<Option<(OwnedFd, Keeping)>> {
 pub(crate) fn keep(key: &str, descriptor: BorrowedFd<'_>) -> io::Result<Keeping> {
     let Some(link) = link() else { return Ok(Keeping::NOTHING) };
     let copy = descriptor.try_clone_to_owned()?;
-    let mut stock = lock(&link.stock);
-    stock.last_id += 1;
-    let id = stock.last_id;
+    let mut inventory = lock(&link.inventory);
+    inventory.last_id += 1;
+    let id = inventory.last_id;
     link.send(&Note::Keep { id, key: key.to_owned() }, &[descriptor])?;
     Ok(Keeping(Some(KeptDescriptor { id, key: key.to_owned(), descriptor: copy, is_claimed: false })))
 }
@@ -145,15 +145,15 @@ fn bind_with_retry(port_prefix: &str, bind: impl Fn() -> io::Result<Socket>) -> 
 
 /// Closes the unused sockets whose keys begin with `port_prefix`, here and in the supervisor.
 fn close_unused_on_port(link: &Link, port_prefix: &str) {
-    let mut stock = lock(&link.stock);
+    let mut inventory = lock(&link.inventory);
     let mut on_port = Vec::new();
-    for (id, (key, _)) in &stock.unused.kept {
+    for (id, (key, _)) in &inventory.unused.kept {
         if key.starts_with(port_prefix) {
             on_port.push(*id);
         }
     }
     for id in on_port {
-        link.close(&mut stock, id);
+        link.close(&mut inventory, id);
     }
 }
 

@@ -39,7 +39,7 @@ pub(crate) fn link() -> Option<&'static Link> {
 pub(crate) struct Link {
     pub(super) channel: Channel,
     pub(super) launch: Launch,
-    pub(super) stock: Mutex<UnusedDescriptors>,
+    pub(super) inventory: Mutex<UnusedDescriptors>,
     pub(super) view: watch::Sender<View>,
     /// The number of [`Order::Stop`] messages received, and whether the last was caused by SIGINT.
     pub(super) stops: watch::Sender<(u32, bool)>,
@@ -87,7 +87,7 @@ impl Link {
         LINK.get_or_init(|| Self {
             channel,
             launch,
-            stock: Mutex::default(),
+            inventory: Mutex::default(),
             view: watch::Sender::default(),
             stops: watch::Sender::default(),
             tasks,
@@ -130,9 +130,9 @@ impl Link {
             Order::Launch(..) => {}
             Order::Start(index) => {
                 let unused = Store::assemble(index, &mut descriptors.into_iter());
-                let mut stock = lock(&self.stock);
-                stock.last_id = unused.kept.keys().next_back().copied().unwrap_or_default();
-                stock.unused = unused;
+                let mut inventory = lock(&self.inventory);
+                inventory.last_id = unused.kept.keys().next_back().copied().unwrap_or_default();
+                inventory.unused = unused;
             }
             Order::Report(report) => self.view.send_modify(|view| view.report = report),
             Order::Confirm => self.view.send_modify(|view| drop(view.unconfirmed.pop_front())),
@@ -159,29 +159,29 @@ impl Link {
 
     /// Sets [`UnusedDescriptors::is_settled`], and returns the number of the period that begins with that.
     pub(super) fn set_settled(&self, is_settled: bool) -> u64 {
-        let mut stock = lock(&self.stock);
-        stock.is_settled = is_settled;
-        stock.period += 1;
-        stock.period
+        let mut inventory = lock(&self.inventory);
+        inventory.is_settled = is_settled;
+        inventory.period += 1;
+        inventory.period
     }
 
     /// Closes a kept descriptor here and in the supervisor.
-    pub(super) fn close(&self, stock: &mut UnusedDescriptors, id: u64) {
-        stock.unused.kept.remove(&id);
-        stock.closes += 1;
+    pub(super) fn close(&self, inventory: &mut UnusedDescriptors, id: u64) {
+        inventory.unused.kept.remove(&id);
+        inventory.closes += 1;
         self.notify(&Note::Close { id });
     }
 
     /// Closes the kept descriptors and parcels that this worker has not claimed. It does nothing if
     /// [`Self::set_settled`] has been called again since it returned `period`.
     pub(super) fn close_unused(&self, period: u64) {
-        let mut stock = lock(&self.stock);
-        if stock.period != period {
+        let mut inventory = lock(&self.inventory);
+        if inventory.period != period {
             return;
         }
-        let Store { kept, parcels } = mem::take(&mut stock.unused);
+        let Store { kept, parcels } = mem::take(&mut inventory.unused);
         for id in kept.into_keys() {
-            self.close(&mut stock, id);
+            self.close(&mut inventory, id);
         }
         for (kind, _) in parcels {
             tracing::warn!(kind, "resetting connections from the previous worker that this worker does not use");
@@ -191,7 +191,7 @@ impl Link {
 
     /// Waits until the supervisor has processed all requests to close descriptors.
     pub(super) fn sync(&self) {
-        let closes = lock(&self.stock).closes;
+        let closes = lock(&self.inventory).closes;
         if *lock(&self.synced.0) < closes {
             self.notify(&Note::Sync(closes));
             drop(self.synced.1.wait_timeout_while(lock(&self.synced.0), SYNC_TIMEOUT, |synced| *synced < closes));

@@ -55,20 +55,20 @@ type Unpacked = (Vec<u8>, Vec<(OwnedFd, Option<SocketAddr>)>);
 /// Leaves parcels with the supervisor. Their connections are reset if that fails, or if no worker takes them.
 #[allow(clippy::needless_pass_by_value, reason = "nothing may use the descriptors afterwards")]
 pub fn deposit(kind: &str, parcels: Vec<Parcel>) -> io::Result<()> {
-    let lent = parcels.iter().map(|parcel| {
+    let borrowed = parcels.iter().map(|parcel| {
         (&parcel.bytes[..], parcel.descriptors.iter().map(|descriptor| (descriptor.as_fd(), None)).collect())
     });
-    send(kind, &lent.collect::<Vec<_>>())
+    send(kind, &borrowed.collect::<Vec<_>>())
 }
 
 /// Like [`deposit`], for connections of the network port.
 #[allow(clippy::needless_pass_by_value, reason = "nothing may use the connections afterwards")]
 pub fn deposit_connections(kind: &str, parcels: Vec<Connections>) -> io::Result<()> {
-    let lent = parcels.iter().map(|(bytes, connections)| {
+    let borrowed = parcels.iter().map(|(bytes, connections)| {
         let sockets = connections.iter().map(|tcp| Some((tcp.write.descriptor()?, Some(tcp.peer))));
         Some((&bytes[..], sockets.collect::<Option<_>>()?))
     });
-    let complete: Vec<BorrowedParcel<'_>> = lent.flatten().collect();
+    let complete: Vec<BorrowedParcel<'_>> = borrowed.flatten().collect();
     send(kind, &complete)?;
     match parcels.len() - complete.len() {
         0 => Ok(()),
@@ -123,7 +123,7 @@ fn unpack(descriptors: Vec<OwnedFd>) -> io::Result<Vec<Unpacked>> {
 
 fn receive(kind: &str) -> Vec<Unpacked> {
     let Some(link) = link() else { return Vec::new() };
-    let deposits: Vec<_> = lock(&link.stock).unused.parcels.extract_if(.., |(known, _)| known == kind).collect();
+    let deposits: Vec<_> = lock(&link.inventory).unused.parcels.extract_if(.., |(known, _)| known == kind).collect();
     if !deposits.is_empty() {
         // Do this before using them. After a crash, the next worker must not get the same connections with stale
         // counters.

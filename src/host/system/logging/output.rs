@@ -130,10 +130,10 @@ impl Output {
     pub(super) fn flush(&self) {
         let mut queue = lock(&self.0.queue);
         let queued = queue.queued;
-        let patience = STALL_TIME.saturating_sub(queue.writing_since.map_or(Duration::ZERO, |since| since.elapsed()));
+        let time_left = STALL_TIME.saturating_sub(queue.writing_since.map_or(Duration::ZERO, |since| since.elapsed()));
         queue.is_urgent = true;
         self.0.has_work.notify_one();
-        drop(self.0.has_written.wait_timeout_while(queue, patience, |queue| queue.finished < queued));
+        drop(self.0.has_written.wait_timeout_while(queue, time_left, |queue| queue.finished < queued));
     }
 
     /// The thread blocks all signals, because a supervisor reads them from a descriptor and none may be delivered.

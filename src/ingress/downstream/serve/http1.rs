@@ -98,9 +98,9 @@ async fn until_paused(
 ) -> Option<ClientStream> {
     let limits = &client.policy.limits;
     let activity = &client.activity;
-    let asking = Arc::clone(client);
+    let service_client = Arc::clone(client);
     let proxy = Arc::clone(proxy);
-    let service = service_fn(move |request| respond(&proxy, &asking, request));
+    let service = service_fn(move |request| respond(&proxy, &service_client, request));
     let mut builder = http1::Builder::new();
     // The caller enforces the header timeout, because hyper would create a timer for each request.
     builder.header_read_timeout(None).max_header_size(limits.header_bytes);

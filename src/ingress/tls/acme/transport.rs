@@ -113,9 +113,9 @@ fn check_url(url: &str) -> Result<(), RequestError> {
 /// Describes an error that the library would not understand. It parses a problem document (RFC 8555, 6.7) only in the
 /// response to a POST, and it treats a redirect as success.
 fn unexpected(method: &Method, path: &str, status: StatusCode, body: &Value) -> Option<RequestError> {
-    let is_understood = method == Method::POST && !status.is_redirection() && body["type"].is_string();
+    let is_acme_problem = method == Method::POST && !status.is_redirection() && body["type"].is_string();
     let detail = body["detail"].as_str().map(|detail| format!(": {detail}")).unwrap_or_default();
-    (!is_understood).then(|| RequestError::UnexpectedStatus { path: path.to_owned(), status, detail })
+    (!is_acme_problem).then(|| RequestError::UnexpectedStatus { path: path.to_owned(), status, detail })
 }
 
 /// Reads `Retry-After`, which is seconds or a date (RFC 9110, 10.2.3).

@@ -62,8 +62,9 @@ pub(super) fn request_start(head: &Parts, upload: &Upload, may_reuse: bool) -> R
     }
     // Do not reuse the connection if the end of a message is ambiguous. The replica's node does not parse chunks. An
     // application may send a body in response to HEAD, and may mistake the body of a GET for the next request.
-    let is_in_doubt = length.is_none_or(|length| length > 0 && head.method.is_safe()) || head.method == Method::HEAD;
-    let is_last = !may_reuse || switches || logs_in || is_in_doubt;
+    let is_reuse_unsafe =
+        length.is_none_or(|length| length > 0 && head.method.is_safe()) || head.method == Method::HEAD;
+    let is_last = !may_reuse || switches || logs_in || is_reuse_unsafe;
     if is_last && !switches {
         field(&mut bytes, Spelling::spell(spelling, &header::CONNECTION), b"close");
     }

@@ -146,8 +146,8 @@ async fn forward_login(
     if let Err(reason) = trusted {
         // The server is not trusted. Complete the handshake with a dummy user name and no password, so that it does not
         // count as abandoned.
-        let nobody = [&login[..LOGIN_HEAD_BYTES], b"postroad-declined\0\0mysql_native_password\0\0"].concat();
-        finish_login(&mut far, 1 + shift, &nobody).await;
+        let dummy_login = [&login[..LOGIN_HEAD_BYTES], b"postroad-declined\0\0mysql_native_password\0\0"].concat();
+        finish_login(&mut far, 1 + shift, &dummy_login).await;
         return Err(ProbeError::new(ProbeErrorKind::Tls, reason));
     }
     write(&mut far, 1 + shift, &login).await.map_err(io_failure)?;

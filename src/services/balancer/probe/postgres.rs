@@ -50,7 +50,7 @@ pub(super) async fn run_probe(session: &mut Session, address: SocketAddr) -> Res
     let row = only(session.rows(QUERY).await?)?;
     let standby = yes(&row, "standby")?;
     // Without the privilege, the views return empty columns instead of an error.
-    let is_blind = !yes(&row, "sees_all")?;
+    let is_unprivileged = !yes(&row, "sees_all")?;
     let replicas = match row.get("replicas").cloned().flatten() {
         Some(list) => replicas(&list)?,
         None => Vec::new(),
@@ -84,14 +84,14 @@ pub(super) async fn run_probe(session: &mut Session, address: SocketAddr) -> Res
             Some(Some(connection)) => Some(receiver_name(connection, text(&row, "cluster_name")?)),
             _ => None,
         },
-        refused: is_blind.then(|| {
+        refused: is_unprivileged.then(|| {
             ProbeError::new(
                 ProbeErrorKind::Rights,
                 "the account needs the pg_monitor role to see replicas and sessions",
             )
         }),
         version: text(&row, "version")?.to_owned(),
-        gaps: Gaps { streams: is_blind, ..Gaps::default() },
+        gaps: Gaps { streams: is_unprivileged, ..Gaps::default() },
         galera: None,
     })
 }

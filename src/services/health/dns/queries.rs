@@ -95,21 +95,21 @@ pub(super) async fn serve_udp(socket: &AnsweringSocket, current: Current) {
 }
 
 pub(super) async fn serve_tcp(listener: &TcpListener, current: Current) {
-    let places = Arc::new(Semaphore::new(CLIENTS_MAX));
+    let permits = Arc::new(Semaphore::new(CLIENTS_MAX));
     let mut by_network = BTreeMap::<IpAddr, Arc<Semaphore>>::new();
     // The client tasks are aborted when this task ends.
     let mut clients = JoinSet::new();
-    while let Ok(place) = Arc::clone(&places).acquire_owned().await {
+    while let Ok(permit) = Arc::clone(&permits).acquire_owned().await {
         while clients.try_join_next().is_some() {}
         match listener.accept().await {
             Ok((stream, from)) => {
-                by_network.retain(|_, places| places.available_permits() < CLIENTS_PER_NETWORK);
+                by_network.retain(|_, permits| permits.available_permits() < CLIENTS_PER_NETWORK);
                 let of_network = by_network.entry(network(from.ip()));
                 let of_network = of_network.or_insert_with(|| Arc::new(Semaphore::new(CLIENTS_PER_NETWORK)));
                 let Ok(of_network) = Arc::clone(of_network).try_acquire_owned() else { continue };
                 let current = Arc::clone(&current);
                 clients.spawn(async move {
-                    let _places = (place, of_network);
+                    let _permits = (permit, of_network);
                     // A client that disconnects or is too slow is not an error.
                     let _ = serve_client(stream, current).await;
                 });

@@ -28,8 +28,8 @@ pub(super) async fn connect(
         async move {
             let endpoint = Endpoint::client(dial::local_end(source, address)).map_err(|error| dial::plain(&error))?;
             let connecting = endpoint.connect_with(config, address, name).map_err(|error| error.to_string())?;
-            let unspoken = || "the server does not support this application protocol (--alpn)".to_owned();
-            let connection = connecting.await.map_err(|error| tls.quic_failure(&error, unspoken))?;
+            let alpn_message = || "the server does not support this application protocol (--alpn)".to_owned();
+            let connection = connecting.await.map_err(|error| tls.quic_failure(&error, alpn_message))?;
             // The endpoint's background tasks send the close frame and then exit.
             connection.close(VarInt::from_u32(0), b"");
             Ok(())

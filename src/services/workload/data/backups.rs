@@ -133,15 +133,15 @@ impl SystemData {
     }
 
     async fn create_repository(&self, restic: &Restic, repository: &Repository) -> Result<(), BackupError> {
-        let _alone = self.creating_repository.lock().await;
+        let _guard = self.creating_repository.lock().await;
         if !location::is_directory(repository) {
             return restic.init().await;
         }
         let path = location::path(repository);
-        let looked_at = path.clone();
+        let checked_path = path.clone();
         // If the directory exists, create the repository in place instead of replacing the directory. The operator may
         // have created it to mount something there or to set its owner.
-        if on_share(move || Ok(Path::new(&looked_at).exists())).await? {
+        if on_share(move || Ok(Path::new(&checked_path).exists())).await? {
             return restic.init().await;
         }
         create_by_renaming(restic, path).await

@@ -133,7 +133,7 @@ impl SystemData {
         let rights = user.clone();
         let mut disks = Disks { node: node.clone(), workload: workload.clone(), paths: Vec::new() };
         disks.paths.extend(data.iter().map(|found| found.path.clone()));
-        let make_room = move || -> Result<(PathBuf, Vec<PathBuf>), Error> {
+        let prepare_directory = move || -> Result<(PathBuf, Vec<PathBuf>), Error> {
             let top = check_restore_target(&directory, &node, &data)?;
             let paths: Vec<PathBuf> = places.iter().map(|place| top.join(place)).collect();
             let prepared = match &rights {
@@ -146,7 +146,7 @@ impl SystemData {
                 Err(error) => Err(cannot_write(&directory, &error, rights.map(|user| user.user))),
             }
         };
-        let (top, paths) = on_disk(move || Ok(make_room())).await??;
+        let (top, paths) = on_disk(move || Ok(prepare_directory())).await??;
         disks.paths.push(top);
         let own = self.own_path(workload.as_str());
         let files = self.files(Some(own.clone()), LocatedRoot::at(roots, paths), user).await?;
@@ -180,8 +180,8 @@ mod tests {
     #[test]
     fn rejects_restore_into_system_node_or_data_directories() {
         let data = LocatedRoot::at(vec![DataRoot::of_path("/harbour/shop")], vec![PathBuf::from("/harbour/shop")]);
-        let judged = |directory: &str| check_restore_target(directory, Path::new("/harbour/node"), &data);
-        assert_eq!(judged("/harbour/restored/"), Ok(PathBuf::from("/harbour/restored")));
+        let check = |directory: &str| check_restore_target(directory, Path::new("/harbour/node"), &data);
+        assert_eq!(check("/harbour/restored/"), Ok(PathBuf::from("/harbour/restored")));
         for (directory, reason) in [
             ("restored", "absolute"),
             ("/harbour/../etc", "absolute"),
@@ -190,7 +190,7 @@ mod tests {
             ("/harbour/node/new", "keys"),
             ("/harbour/shop/old", "workload's data"),
         ] {
-            assert!(judged(directory).unwrap_err().to_string().contains(reason), "{directory}");
+            assert!(check(directory).unwrap_err().to_string().contains(reason), "{directory}");
         }
     }
 }

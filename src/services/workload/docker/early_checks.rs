@@ -113,8 +113,8 @@ impl EarlyChecks {
             match self.client.get(&format!("/containers/{}/json", escaped(id))).await {
                 Ok(inspected) => {
                     let state = &inspected["State"];
-                    let goes_on = state["Running"] == true && state["StartedAt"] == started.as_str();
-                    let is_awaiting = goes_on && state["Health"]["Status"] == "starting";
+                    let is_same_run = state["Running"] == true && state["StartedAt"] == started.as_str();
+                    let is_awaiting = is_same_run && state["Health"]["Status"] == "starting";
                     return is_awaiting.then(|| inspected["Config"].clone());
                 }
                 Err(error) if error.is_transient() => sleep(PAUSE_MAX).await,

@@ -249,7 +249,7 @@ impl Shared {
         if lock(&self.passed).contains(&digest) {
             return Ok(());
         }
-        let _alone = self.trial.lock().await;
+        let _guard = self.trial.lock().await;
         let trial = ReplicaId { workload: plan.workload.clone(), epoch: TRIAL };
         self.remove(&trial).await?;
         // The dry run never starts a container, so no cgroup is created. The engine still validates the format of the
@@ -424,7 +424,7 @@ impl Engine for SystemEngine {
                 return shared.remove(&replica).await;
             }
             // A dry run that is in progress removes its own containers.
-            let Ok(_alone) = shared.trial.try_lock() else { return Ok(()) };
+            let Ok(_guard) = shared.trial.try_lock() else { return Ok(()) };
             shared.remove(&replica).await
         })
     }

@@ -202,16 +202,16 @@ pub(super) fn is_retry(line: &str) -> bool {
 }
 
 /// Whether a line only reports a retry, or its success.
-pub(super) fn is_about_retry(line: &str) -> bool {
+pub(super) fn mentions_retry(line: &str) -> bool {
     line.contains(RETRY) || line.contains(" operation successful after ")
 }
 
 /// Whether a line reports that the storage or the repository could not be used at all.
-pub(super) fn is_about_access(line: &str) -> bool {
+pub(super) fn is_access_error(line: &str) -> bool {
     recognize(line).is_some_and(|known| known.cause != BackupCause::Other)
 }
 
-pub(super) fn is_about_opening(line: &str) -> bool {
+pub(super) fn is_open_error(line: &str) -> bool {
     line.contains("<config/") || line.contains("unable to open config file")
 }
 
@@ -232,7 +232,7 @@ fn recognize(line: &str) -> Option<&'static KnownFailure> {
     if let Some(known) = KNOWN_FAILURES.iter().find(|known| fits(known)) {
         return Some(known);
     }
-    (is_about_opening(line) && fits(ABSENT)).then_some(ABSENT)
+    (is_open_error(line) && fits(ABSENT)).then_some(ABSENT)
 }
 
 /// Extracts the message from a line, which newer versions wrap in JSON. For an unreadable file, older versions give

@@ -49,7 +49,7 @@ fn has_any(line: &str, phrases: &[&str]) -> bool {
 
 /// The lines in which restic reports an error that it did not overcome by retrying.
 fn final_errors(ended: &RunResult) -> Vec<String> {
-    let lines = ended.errors.iter().filter(|line| !causes::is_about_retry(line));
+    let lines = ended.errors.iter().filter(|line| !causes::mentions_retry(line));
     lines.map(|line| causes::extract_message(line)).filter(|line| !line.is_empty()).collect()
 }
 
@@ -59,7 +59,7 @@ fn shows_damage(ended: &RunResult) -> bool {
     let lines = final_errors(ended);
     matches!(ended.outcome, Outcome::Exited(_) | Outcome::Aborted)
         && lines.iter().any(|line| has_any(line, DAMAGE))
-        && !lines.iter().any(|line| causes::is_about_access(line))
+        && !lines.iter().any(|line| causes::is_access_error(line))
 }
 
 /// What a failed check found, or `None` if it could not run.
@@ -89,8 +89,8 @@ fn found_damage(ended: &RunResult, secrets: Vec<String>) -> Option<Damage> {
 fn shows_damaged_snapshot(ended: &RunResult) -> bool {
     // A lost pack file causes one of two messages. Once the index has been rebuilt, restic no longer looks for the
     // file, and reports an unknown blob instead.
-    let is_loss = |line: &String| causes::is_pack_missing(line) || line.contains("Unknown blob ");
-    shows_damage(ended) || ended.errors.iter().any(is_loss)
+    let is_data_loss = |line: &String| causes::is_pack_missing(line) || line.contains("Unknown blob ");
+    shows_damage(ended) || ended.errors.iter().any(is_data_loss)
 }
 
 impl Restic {

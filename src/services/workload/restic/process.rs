@@ -195,15 +195,15 @@ async fn communicate(
             let line = String::from_utf8_lossy(&line).into_owned();
             // Once a long call has opened the repository, let restic retry as often as it wants, because hours of work
             // may be at stake.
-            if causes::is_retry(&line) && (work_kind == WorkKind::Brief || causes::is_about_opening(&line)) {
+            if causes::is_retry(&line) && (work_kind == WorkKind::Brief || causes::is_open_error(&line)) {
                 retries += 1;
             }
-            let is_hopeless = retries >= RETRIES_MAX || causes::is_futile_retry(&line);
+            let should_abort = retries >= RETRIES_MAX || causes::is_futile_retry(&line);
             if errors.len() == ERROR_LINES_MAX {
                 errors.remove(FIRST_ERROR_LINES);
             }
             errors.push_back(line);
-            if is_hopeless {
+            if should_abort {
                 return Err(Outcome::Aborted);
             }
         }

@@ -92,19 +92,24 @@ fn find_all_roots(top: &Path) -> Result<(Vec<DataRoot>, Vec<PathBuf>), BackupErr
 }
 
 /// Reads the manifest under `top`, and returns it with the path of each root. A root that is not in the manifest gets
-/// the path `nowhere`.
-fn find_roots(top: &Path, roots: &[DataRoot], nowhere: &Path) -> Result<(Manifest, Vec<PathBuf>), BackupError> {
+/// the path `placeholder`.
+fn find_roots(top: &Path, roots: &[DataRoot], placeholder: &Path) -> Result<(Manifest, Vec<PathBuf>), BackupError> {
     let manifest = read_manifest(top)?;
-    let paths = paths_of(top, &manifest, roots, nowhere)?;
+    let paths = paths_of(top, &manifest, roots, placeholder)?;
     Ok((manifest, paths))
 }
 
-fn paths_of(top: &Path, manifest: &Manifest, roots: &[DataRoot], nowhere: &Path) -> Result<Vec<PathBuf>, BackupError> {
+fn paths_of(
+    top: &Path,
+    manifest: &Manifest,
+    roots: &[DataRoot],
+    placeholder: &Path,
+) -> Result<Vec<PathBuf>, BackupError> {
     let mut paths = Vec::new();
     for root in roots {
         let path = match manifest.path_of(root) {
             Some(path) => locate(top, path, &[Kind::Directory, Kind::File]),
-            None => Some(nowhere.to_owned()),
+            None => Some(placeholder.to_owned()),
         };
         paths.push(path.ok_or_else(|| damaged(&format!("does not contain {root} at the path in its manifest")))?);
     }
@@ -128,7 +133,7 @@ async fn choose_disk(restic: &Restic, contents: &Contents, scratch: &Scratch, di
         // records the size without those.
         let text = restic.read(contents, &format!("/{}", manifest::FILE), manifest::BYTES_MAX).await?;
         let stored_bytes = Manifest::parse(&text)?.stored_bytes;
-        if stored_bytes > free || restic.restores_holes() {
+        if stored_bytes > free || restic.supports_sparse_restore() {
             needed = stored_bytes;
         } else {
             advice = "Free that space, or install restic 0.15 or later, which restores sparse files";
@@ -225,8 +230,8 @@ impl SystemData {
         let top = scratch.files();
         let searched = top.clone();
         let roots = data.roots.clone();
-        let nowhere = self.own_path(MISSING_PLACEHOLDER);
-        let (manifest, paths) = on_own_disk(move || Ok(find_roots(&searched, &roots, &nowhere))).await??;
+        let placeholder = self.own_path(MISSING_PLACEHOLDER);
+        let (manifest, paths) = on_own_disk(move || Ok(find_roots(&searched, &roots, &placeholder))).await??;
         for image in manifest.images {
             let Err(reason) = self.import_image(&image, &top).await else { continue };
             let image = printable(&image.reference).into_owned();
@@ -302,7 +307,7 @@ mod tests {
         let directory = tempfile::tempdir().unwrap();
         let outside = directory.path().canonicalize().unwrap();
         let top = outside.join("files");
-        let nowhere = outside.join("nowhere");
+        let placeholder = outside.join("nowhere");
         for path in [top.join(manifest::DIRECTORY), top.join("volumes/db"), outside.join("keys")] {
             fs::create_dir_all(path).unwrap();
         }
@@ -313,10 +318,10 @@ mod tests {
             let mut manifest = Manifest::new();
             manifest.add_root(&roots[0], at);
             fs::write(top.join(manifest::FILE), serde_json::to_vec(&manifest).unwrap()).unwrap();
-            find_roots(&top, &roots, &nowhere).ok().map(|(_, paths)| paths)
+            find_roots(&top, &roots, &placeholder).ok().map(|(_, paths)| paths)
         };
         for at in ["volumes/db", "-a, b*"] {
-            assert_eq!(found(at), Some(vec![top.join(at), nowhere.clone()]));
+            assert_eq!(found(at), Some(vec![top.join(at), placeholder.clone()]));
         }
         for at in ["", "../keys", "volumes/../../keys", "link", "link/keys", "volumes/missing"] {
             assert_eq!(found(at), None, "{at}");
@@ -325,6 +330,6 @@ mod tests {
         assert!(found("volumes/db").is_some());
         fs::rename(top.join(manifest::FILE), outside.join("manifest.json")).unwrap();
         symlink(outside.join("manifest.json"), top.join(manifest::FILE)).unwrap();
-        assert!(find_roots(&top, &roots, &nowhere).is_err());
+        assert!(find_roots(&top, &roots, &placeholder).is_err());
     }
 }

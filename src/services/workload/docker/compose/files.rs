@@ -69,8 +69,8 @@ impl Tool {
     /// container with the hash of the resolved model, but `config --hash` hashes the files without resolving them, so
     /// the two hashes can differ.
     pub(super) async fn resolved_hashes(&self, options: &[&str], model: &Value) -> Option<BTreeMap<String, String>> {
-        let asking = ["--project-directory=/", "--env-file=/dev/null", "--file=-", "config", "--hash", "*"];
-        let arguments: Vec<OsString> = options.iter().chain(&asking).map(OsString::from).collect();
+        let hash_arguments = ["--project-directory=/", "--env-file=/dev/null", "--file=-", "config", "--hash", "*"];
+        let arguments: Vec<OsString> = options.iter().chain(&hash_arguments).map(OsString::from).collect();
         let result = self.read(&arguments, &model.to_string().replace('$', "$$"), false).await.ok()?;
         Some(read_hashes(&result.output))
     }
@@ -163,13 +163,13 @@ impl Source<'_> {
         if requested.is_empty() {
             return Ok(Value::Null);
         }
-        let asking = json!({ "name": "a", "services": { "a": { "image": "a", "environment": requested } } });
+        let query_model = json!({ "name": "a", "services": { "a": { "image": "a", "environment": requested } } });
         let mut arguments = self.arguments(&[PathBuf::from("-")], &[]);
         if self.running.is_none() {
             let directory = self.files.first().and_then(|file| file.parent()).unwrap_or(Path::new(""));
             arguments.push(option("--project-directory", &Path::new(".").join(directory)));
         }
-        let (mut response, _) = self.canonical(arguments, &asking.to_string()).await?;
+        let (mut response, _) = self.canonical(arguments, &query_model.to_string()).await?;
         Ok(response.pointer_mut("/services/a/environment").map(Value::take).unwrap_or_default())
     }
 

@@ -156,14 +156,14 @@ pub(super) fn is_one_off(model: &Value, name: &str) -> bool {
 pub(super) fn keep_finished(model: &mut Value, finished: &mut BTreeSet<String>) {
     finished.retain(|name| {
         let Some(service) = model["services"][name].as_object() else { return false };
-        let is_left_alone =
+        let stays_exited =
             restart_policy(service).is_none_or(|policy| policy == "no" || policy.starts_with("on-failure"));
         // Exit status 0 alone does not identify a one-off, because a server that was stopped manually also exits with
         // 0.
         let is_server = is_set(member(service, "ports"))
             || members(&model["services"])
                 .any(|(_, other)| other["depends_on"][name]["condition"] == "service_healthy");
-        is_left_alone && !is_server && member(service, "labels")[ONE_OFF].is_null() && !is_one_off(model, name)
+        stays_exited && !is_server && member(service, "labels")[ONE_OFF].is_null() && !is_one_off(model, name)
     });
     for name in &*finished {
         model["services"][name]["labels"][ONE_OFF] = json!("true");

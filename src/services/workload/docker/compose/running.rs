@@ -146,9 +146,9 @@ pub(crate) async fn describe(tool: &Tool, name: &str, all: &[Member], is_podman:
 
 /// Marks services as one-off if they exited successfully and the engine would not restart them. Returns those services.
 pub(super) fn mark_finished(found: &mut Description, model: &mut Value, all: &[Member]) -> BTreeSet<String> {
-    let has_ended_well =
+    let has_succeeded =
         |member: &Member| member.container["State"]["Status"] == "exited" && member.container["State"]["ExitCode"] == 0;
-    let has_finished = |name: &&str| all.iter().filter(|member| member.service() == *name).all(has_ended_well);
+    let has_finished = |name: &&str| all.iter().filter(|member| member.service() == *name).all(has_succeeded);
     let mut finished = all.iter().map(Member::service).filter(has_finished).map(str::to_owned).collect_set();
     keep_finished(model, &mut finished);
     let is_unspecified =
@@ -168,20 +168,20 @@ pub(super) fn mark_finished(found: &mut Description, model: &mut Value, all: &[M
 fn take_mounts(found: &mut Description, member: &Member, all: &[Member], provided: &[&str]) -> bool {
     let service = member.service();
     let mounted = &mut found.mounted;
-    let givers = mounted.inherited.iter().filter(|(taker, ..)| taker == service);
-    let givers = givers.flat_map(|(_, giver, _)| all.iter().filter(move |other| other.service() == giver));
-    let inherited: Vec<Mount> = givers.flat_map(|giver| existing_mounts(&giver.container, service)).collect();
+    let providers = mounted.inherited.iter().filter(|(consumer, ..)| consumer == service);
+    let providers = providers.flat_map(|(_, provider, _)| all.iter().filter(move |other| other.service() == provider));
+    let inherited: Vec<Mount> = providers.flat_map(|provider| existing_mounts(&provider.container, service)).collect();
     let actual = existing_mounts(&member.container, service);
     let mut is_same = true;
     for entry in mounted.mounts.iter_mut().filter(|entry| entry.mount.service == service) {
         let mount = &mut entry.mount;
-        let is_it = |actual: &&Mount| {
+        let is_match = |actual: &&Mount| {
             let is_anonymous = mount.origin == MountOrigin::Anonymous && actual.origin != MountOrigin::Bind;
             actual.target == mount.target
                 && actual.is_read_only == mount.is_read_only
                 && (is_anonymous || actual.source == mount.source)
         };
-        match actual.iter().find(is_it) {
+        match actual.iter().find(is_match) {
             Some(actual) => {
                 mount.source.clone_from(&actual.source);
                 entry.state = SourceState::Present;

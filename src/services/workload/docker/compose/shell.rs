@@ -44,12 +44,13 @@ impl Source<'_> {
         if binds(model).next().is_none() {
             return Some(());
         }
-        let beside = || Path::new(".").join(self.files.first().and_then(|file| file.parent()).unwrap_or(Path::new("")));
-        let directory = self.running.as_ref().map_or_else(beside, |(_, directory)| directory.clone());
+        let default_directory =
+            || Path::new(".").join(self.files.first().and_then(|file| file.parent()).unwrap_or(Path::new("")));
+        let directory = self.running.as_ref().map_or_else(default_directory, |(_, directory)| directory.clone());
         let directory = cleaned_path(&path::absolute(&directory).unwrap_or(directory).to_string_lossy());
-        let detour = format!("{ROOT_ALIAS}{directory}");
+        let aliased = format!("{ROOT_ALIAS}{directory}");
         let option = format!("--project-directory={ROOT_ALIAS}{directory}");
-        let running = self.running.as_ref().map(|(name, _)| (*name, PathBuf::from(&detour)));
+        let running = self.running.as_ref().map(|(name, _)| (*name, PathBuf::from(&aliased)));
         let again = Source { tool: self.tool, files: self.files.clone(), running, env_files: self.env_files.clone() };
         let other = again.model(found, &[options, &[option.as_str()]].concat()).await?;
         for (service, volume) in binds(&other) {

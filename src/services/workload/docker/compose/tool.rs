@@ -154,8 +154,8 @@ impl Tool {
                 // If the engine is down, report that instead, because the project is not at fault.
                 client.info().await?;
                 let message = format!("Compose could not create the containers: {reason}");
-                let is_passing = TRANSIENT_MESSAGES.iter().any(|words| reason.contains(words));
-                Err(if is_passing { unanswered(message) } else { EngineError::refused(message) })
+                let is_transient = TRANSIENT_MESSAGES.iter().any(|words| reason.contains(words));
+                Err(if is_transient { unanswered(message) } else { EngineError::refused(message) })
             }
         }
     }

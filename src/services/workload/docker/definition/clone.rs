@@ -138,8 +138,8 @@ impl Inspected {
         if kept.contains_key("Entrypoint") && is_set(&config["Cmd"]) {
             kept.insert("Cmd".to_owned(), config["Cmd"].clone());
         }
-        let is_hosts = [&host["NetworkMode"], &host["UTSMode"]].iter().any(|mode| **mode == "host");
-        if config["Hostname"] == self.short_id() || is_hosts && config["Hostname"] == self.engine["Name"] {
+        let uses_host_namespace = [&host["NetworkMode"], &host["UTSMode"]].iter().any(|mode| **mode == "host");
+        if config["Hostname"] == self.short_id() || uses_host_namespace && config["Hostname"] == self.engine["Name"] {
             kept.remove("Hostname");
         }
         kept

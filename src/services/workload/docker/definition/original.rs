@@ -81,11 +81,11 @@ fn block_old_cli(mut found: Description) -> Description {
 /// Finds a container by name, or by an ID prefix that is at least as long as a short ID. The engine matches any ID
 /// prefix, and a name such as `db` or `cafe` could be a prefix of another container's ID.
 async fn find_by_name(client: &Client, name: &str) -> Result<Option<Value>, EngineError> {
-    let is_meant = |container: &Value| {
+    let is_match = |container: &Value| {
         text(&container["Name"]).trim_start_matches('/') == name
             || name.len() >= SHORT_ID && text(&container["Id"]).starts_with(name)
     };
-    Ok(find(client, &format!("/containers/{}/json", escaped(name))).await?.filter(is_meant))
+    Ok(find(client, &format!("/containers/{}/json", escaped(name))).await?.filter(is_match))
 }
 
 async fn describe_single(client: &Client, container: Value, is_podman: bool) -> Result<Description, EngineError> {

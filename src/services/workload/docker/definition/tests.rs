@@ -145,13 +145,13 @@ fn settings_that_look_like_defaults_are_kept() {
 
 #[test]
 fn drops_podman_defaults() {
-    let podmans = [
+    let podman_settings = [
         ("/container/Config/Env", json!(["TERM=xterm", "container=podman", "COLOR=blue", "HOSTNAME=ba96e0d072ad"])),
         ("/container/Config/StopSignal", json!("15")),
         ("/container/HostConfig", json!({ "MemorySwappiness": 0, "PidMode": "private", "ShmSize": 65_536_000 })),
         ("/container/HostConfig/Ulimits", json!([{ "Name": "RLIMIT_NOFILE", "Hard": 9 }])),
     ];
-    let cloned = json!(Inspected { is_podman: true, ..recorded(NEW, &podmans) }.cloned());
+    let cloned = json!(Inspected { is_podman: true, ..recorded(NEW, &podman_settings) }.cloned());
     assert_eq!(cloned["environment"], json!({ "COLOR": "blue" }));
     assert_eq!(cloned["config"], json!({ "Labels": { "team": "shop" } }));
     assert_eq!(cloned["host"], json!({ "Ulimits": [{ "Name": "nofile", "Hard": 9 }] }));
@@ -286,7 +286,8 @@ fn a_created_container_is_compared_with_its_request() {
 
 #[test]
 fn revalidates_definition_from_another_host() {
-    let judged = |contents: Value| privileges(&serde_json::from_value::<Contents>(contents).unwrap().encode().unwrap());
+    let privileges_of =
+        |contents: Value| privileges(&serde_json::from_value::<Contents>(contents).unwrap().encode().unwrap());
     let host = |host: Value| json!({ "container": { "host": host } });
     let service = |service: Value| json!({ "project": { "services": { "web": service } } });
     for refused in [
@@ -307,7 +308,10 @@ fn revalidates_definition_from_another_host() {
         service(json!({ "network_mode": "container:a" })),
         json!({ "project": { "own_networks": { "default": { "name": "host" } } } }),
     ] {
-        assert!(judged(refused.clone()).is_err_and(|reason| reason.contains("not allowed for replicas")), "{refused}");
+        assert!(
+            privileges_of(refused.clone()).is_err_and(|reason| reason.contains("not allowed for replicas")),
+            "{refused}"
+        );
     }
     let expected = [
         "the container is privileged, which is equivalent to root on its host",
@@ -315,10 +319,10 @@ fn revalidates_definition_from_another_host() {
         "the container shares a namespace with its host: NetworkMode is host",
     ];
     assert_eq!(
-        judged(host(json!({ "Privileged": true, "CapAdd": ["NET_ADMIN"], "NetworkMode": "host" }))).unwrap(),
+        privileges_of(host(json!({ "Privileged": true, "CapAdd": ["NET_ADMIN"], "NetworkMode": "host" }))).unwrap(),
         expected
     );
-    let options = judged(service(json!({ "security_opt": ["seccomp=unconfined"], "ipc": "private" })));
+    let options = privileges_of(service(json!({ "security_opt": ["seccomp=unconfined"], "ipc": "private" })));
     assert_eq!(options.unwrap(), ["the service web has the security options seccomp=unconfined"]);
     assert_eq!(privileges(&Contents::Container(recorded(OLD, &[]).cloned()).encode().unwrap()), Ok(Vec::new()));
     assert!(privileges(&Definition(b"hush".to_vec())).is_err_and(|reason| reason.contains("corrupt")));

@@ -57,16 +57,16 @@ impl SystemEngine {
 
     /// Creates the volumes that are missing on a standby, and protects them from pruning.
     pub(crate) async fn provide_volumes(&self, roots: &[DataRoot], program: &ProgramSpec) -> Result<(), EngineError> {
-        let mut has_made_any = false;
+        let mut has_created_any = false;
         for root in roots {
             if let DataRoot::Volume(name) = root
                 && self.volume(name).await? == Volume::Missing
             {
                 self.0.client.post("/volumes/create", &creation(name, program)).await?;
-                has_made_any = true;
+                has_created_any = true;
             }
         }
-        if has_made_any {
+        if has_created_any {
             self.0.hold_new_volumes().await;
         }
         Ok(())

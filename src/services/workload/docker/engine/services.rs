@@ -83,11 +83,11 @@ async fn write(workload: Name, work: impl FnOnce(&Name) -> io::Result<()> + Send
 }
 
 /// Restores the files in a plan's relative bind mounts if a later revision replaced them.
-fn follow_deployed_files(lasting: &PersistentDirectory, plan: &ContainerPlan) {
+fn follow_deployed_files(persistent: &PersistentDirectory, plan: &ContainerPlan) {
     let desired = plan.definition.as_ref().map(fingerprints).unwrap_or_default();
     for mount in plan.program.containers.iter().flat_map(|containers| &containers.mounts) {
         let fingerprint = desired.get(&mount.source).map(String::as_str);
-        if let Err(error) = refill::follow(lasting, Path::new(&mount.source), fingerprint) {
+        if let Err(error) = refill::follow(persistent, Path::new(&mount.source), fingerprint) {
             tracing::warn!(workload = %plan.workload, %error, "could not update a mount, so it still has another \
                 revision's files");
         }
@@ -114,8 +114,8 @@ impl ProjectEngine for SystemEngine {
             let ensure_images = (BTreeMap::new(), shared.cached_info().await?);
             let setup = shared.setup_at(&plan, &site, &ensure_images);
             shared.creation(&setup, &site).provide().await?;
-            let lasting = PersistentDirectory { all: shared.mounts.clone(), workload: plan.workload.clone() };
-            read(move || follow_deployed_files(&lasting, &plan)).await
+            let persistent = PersistentDirectory { all: shared.mounts.clone(), workload: plan.workload.clone() };
+            read(move || follow_deployed_files(&persistent, &plan)).await
         })
     }
 

@@ -29,7 +29,7 @@ impl Images {
     /// through the same transfer protocol and checks as an image that the CLI pushes.
     pub(crate) async fn import(&self, image: &PinnedImage, file: File) -> Result<(), EngineError> {
         let tag = local_name(image);
-        let _turn = self.lock_name(&tag).await;
+        let _guard = self.lock_name(&tag).await;
         if self.0.store.find(&tag).await?.is_some() {
             return Ok(());
         }

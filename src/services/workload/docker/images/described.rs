@@ -17,7 +17,7 @@ use crate::workload::docker::{
 const PROBE: &str = "postroad-image-probe";
 
 /// Locked while the probe container exists.
-static PROBE_TURN: Mutex<()> = Mutex::const_new(());
+static PROBE_LOCK: Mutex<()> = Mutex::const_new(());
 
 /// Inspects an image, or returns `None` if the engine does not have it. The result always includes `Config`.
 pub(crate) async fn inspect_image(client: &Client, name: &str) -> Result<Option<Value>, EngineError> {
@@ -28,7 +28,7 @@ pub(crate) async fn inspect_image(client: &Client, name: &str) -> Result<Option<
     if !text(&image["Os"]).is_empty() {
         return Ok(Some(image));
     }
-    let _turn = PROBE_TURN.lock().await;
+    let _guard = PROBE_LOCK.lock().await;
     remove_probe(client).await?;
     let config = Box::pin(probe(client, text(&image["Id"]))).await;
     remove_probe(client).await?;

@@ -48,7 +48,7 @@ impl Images {
             return Ok(());
         };
         let is_podman = self.0.store.client.info().await?.is_podman;
-        let _turn = self.lock_name(&name).await;
+        let _guard = self.lock_name(&name).await;
         self.pull(&parsed, is_podman).await.map(drop).map_err(|error| {
             EngineError::new(error.kind, format!("could not pull {name}, as its pull_policy requires: {error}"))
         })
@@ -58,7 +58,7 @@ impl Images {
         let name = engine_name(reference)?;
         let parsed = Reference::parse(reference);
         let EngineInfo { platform, is_podman, .. } = self.0.store.client.info().await?;
-        let _turn = self.lock_name(&name).await;
+        let _guard = self.lock_name(&name).await;
         let pullable = parsed.as_ref().filter(|parsed| id.is_none() && parsed.registry != OWN_REGISTRY);
         let untagged = match (self.0.store.find(id.unwrap_or(&name)).await?, pullable) {
             (Some(image), _) => UntaggedImage::existing(image),
@@ -144,9 +144,9 @@ pub(super) fn upstream(name: &Reference, image: &LocalImage, was_pulled: bool, i
     // to a locally built image. In the containerd store, that digest equals the image's ID. Asking Docker Hub for such
     // an image would achieve nothing except leak its name.
     let may_be_built_here = !was_pulled && name.digest.is_none() && (is_podman || image.id == digest.to_string());
-    let is_nowhere =
+    let is_local_only =
         name.registry == OWN_REGISTRY || may_be_built_here && [DOCKER_HUB, "localhost"].contains(&&*name.registry);
-    (!is_nowhere).then(|| format!("{}@{digest}", name.repository()))
+    (!is_local_only).then(|| format!("{}@{digest}", name.repository()))
 }
 
 #[cfg(test)]

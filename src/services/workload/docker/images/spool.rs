@@ -106,7 +106,7 @@ impl Spools {
 
     /// Spools an archive that [`Self::save`] wrote.
     pub(super) async fn spool_file(&self, file: File) -> Result<Arc<Archive>, EngineError> {
-        let _alone = self.open.lock().await;
+        let _guard = self.open.lock().await;
         let directory = self.directory.clone();
         let reader = spawn_blocking(move || Archive::read(BufReader::new(file), Some(unnamed_file(directory)?)));
         match reader.await.unwrap_or_else(|lost| Err(lost.into())) {

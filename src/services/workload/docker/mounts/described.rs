@@ -46,9 +46,9 @@ pub(crate) fn add_service_mounts(found: &mut Description, model: &Value, name: &
             mounted.mounts.push(parse_mount(model, name, volume));
         }
     }
-    for giver in items(&service["volumes_from"]).iter().map(text) {
-        let (giver, mode) = giver.split_once(':').unwrap_or((giver, ""));
-        mounted.inherited.push((name.to_owned(), giver.to_owned(), mode == "ro"));
+    for provider in items(&service["volumes_from"]).iter().map(text) {
+        let (provider, mode) = provider.split_once(':').unwrap_or((provider, ""));
+        mounted.inherited.push((name.to_owned(), provider.to_owned(), mode == "ro"));
     }
 }
 

@@ -302,10 +302,10 @@ pub(crate) async fn check_image(
         return Ok(());
     }
     let image = client.get(&format!("/images/{}/json", escaped(setup.image(service)?))).await?;
-    let is_asked = |path: &String| {
+    let is_requested = |path: &String| {
         requested.iter().any(|volume| cleaned_path(volume.split(':').next().unwrap_or(volume)) == *path)
     };
-    let missing = declared(&image).find(|path| !is_asked(path));
+    let missing = declared(&image).find(|path| !is_requested(path));
     missing.map_or(Ok(()), |path| Err(undeclared(service, &path)))
 }
 
@@ -313,10 +313,10 @@ pub(crate) async fn check_image(
 pub(crate) fn check_created(created: &Value, setup: &Setup<'_>, service: &str) -> Result<(), EngineError> {
     for volume in items(&created["Mounts"]).iter().filter(|mount| mount["Type"] == "volume") {
         let path = cleaned_path(text(&volume["Destination"]));
-        let is_asked = |(mount, source): &(&Mount, Source)| {
+        let is_requested = |(mount, source): &(&Mount, Source)| {
             mount.target == path && matches!(source, Source::Volume(name) if volume["Name"] == name.as_str())
         };
-        let (mount, _) = service_mounts(setup, service).find(is_asked).ok_or_else(|| undeclared(service, &path))?;
+        let (mount, _) = service_mounts(setup, service).find(is_requested).ok_or_else(|| undeclared(service, &path))?;
         let has_subpath = |made: &Value| made["Target"] == path && made["VolumeOptions"]["Subpath"] == mount.subpath;
         if !subpath(mount).is_empty() && !items(&created["HostConfig"]["Mounts"]).iter().any(has_subpath) {
             let message = format!(

@@ -121,9 +121,9 @@ impl Storage<'_> {
     async fn writers(&self, target: &Path) -> Result<Vec<Writer>, EngineError> {
         let listed = self.client.get("/containers/json?all=1").await?;
         let mut found = Vec::new();
-        let is_it = |mount: &&Value| Path::new(text(&mount["Destination"])) == target && mount["RW"] != false;
+        let is_match = |mount: &&Value| Path::new(text(&mount["Destination"])) == target && mount["RW"] != false;
         for container in items(&listed) {
-            let Some(mount) = items(&container["Mounts"]).iter().find(is_it) else { continue };
+            let Some(mount) = items(&container["Mounts"]).iter().find(is_match) else { continue };
             // A replica also has Compose labels, but it is not a project that can be adopted.
             let labels = &container["Labels"];
             let project = if labels[OWNER].is_null() { text(&labels[COMPOSE_PROJECT]) } else { "" };
@@ -172,7 +172,7 @@ impl Storage<'_> {
         })?;
         let labels = self.names.labels(&ReplicaId { workload, epoch: TRIAL });
         let request = |host| json!({ "Image": image, "Entrypoint": ["true"], "Labels": labels, "HostConfig": host });
-        let _alone = self.trial.lock().await;
+        let _guard = self.trial.lock().await;
         let looking = request(json!({ "Mounts": [{ "Type": "bind", "Source": path, "Target": "/probe" }] }));
         match self.probe(&looking).await {
             Ok(()) => return Ok(true),

@@ -66,13 +66,13 @@ impl Naming {
         listed: &[Value],
     ) -> Self {
         let desired_project = desired_project(setup.plan);
-        let is_rival = |container: &Value| {
+        let is_conflicting = |container: &Value| {
             let labels = &container["Labels"];
             let is_own = labels[OWNER] == names.owner() && labels[WORKLOAD] == setup.plan.workload.as_str();
             let is_in_use = container["State"] == "running" || labels[OWNER].is_string();
             is_in_project(labels, &desired_project) && is_in_use && !is_own
         };
-        let is_free = setup.plan.original.is_some() || !listed.iter().any(is_rival);
+        let is_free = setup.plan.original.is_some() || !listed.iter().any(is_conflicting);
         let first = if is_free { desired_project.clone() } else { setup.name.clone() };
         Self { project: earlier.unwrap_or(first), desired_project, container_names: container_names(project) }
     }

@@ -111,7 +111,7 @@ impl NoteFiles {
     }
 
     fn write(&self, path: &Path, value: &impl Serialize) -> io::Result<()> {
-        let _alone = lock(&self.writing);
+        let _guard = lock(&self.writing);
         fs::create_dir_all(&self.directory)?;
         let unfinished = self.directory.join(".new");
         let mut file = File::create(&unfinished)?;
