@@ -121,7 +121,7 @@ impl SystemFiles {
         if place.path.is_empty() { Ok(change(&parent, name)?) } else { with_rights(&parent, || change(&parent, name)) }
     }
 
-    /// Opens a directory or a regular file, with which its file system can be synced.
+    /// Opens a directory or a regular file, so that its file system can be synced.
     fn open_to_sync(&self, place: Place<'_>) -> io::Result<OwnedFd> {
         let found = self.find(place)?;
         expect(&found, &[Kind::Directory, Kind::File])?;

@@ -37,7 +37,7 @@ pub fn exposition(status: &BalancerStatus) -> String {
     let one = |value: f64| vec![(String::new(), value)];
     write_metric("uptime_seconds", "gauge", "Seconds since the balancer started.", &one(status.uptime_ms as f64 / 1e3));
     let changes = one(status.generation as f64);
-    write_metric("primary_changes_total", "counter", "Times that the primary has changed.", &changes);
+    write_metric("primary_changes_total", "counter", "Number of primary changes.", &changes);
     write_metric("generation", "counter", "The older name of postroad_database_primary_changes_total.", &changes);
     write_metric("primary_known", "gauge", "1 if there is a primary.", &one(f64::from(status.primary.is_some())));
     let old = one(status.old_write_connections as f64);

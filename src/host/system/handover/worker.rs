@@ -149,7 +149,7 @@ pub fn leave(kept: u64, reset: u64) -> ! {
     std::process::exit(0)
 }
 
-/// Reports the error with which the worker exits, or that it has found in its configuration.
+/// Reports the worker's exit error, or an error that the worker found in its configuration.
 pub fn fail(failure: &Failure) {
     if let Some(link) = link() {
         // Only the first line is sent, because the reason is shown within a line. The other lines quote the

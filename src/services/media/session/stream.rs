@@ -23,7 +23,7 @@ pub enum StreamError {
 }
 
 impl StreamError {
-    /// Returns the code with which to cancel the stream on the other side of the balancer.
+    /// Returns the code for cancelling the stream on the other side of the balancer.
     pub const fn code(self) -> u32 {
         if let Self::Cancelled(code) = self { code } else { CANCELLED }
     }

@@ -123,7 +123,7 @@ impl Answer {
 
 /// Converts an error response into an [`EngineError`].
 fn refusal(status: StatusCode, message: &str) -> EngineError {
-    /// Messages with which dockerd reports that containerd is unavailable, or that dockerd is shutting down.
+    /// Messages from dockerd that indicate that containerd is unavailable, or that dockerd is shutting down.
     const UNAVAILABLE_MESSAGES: [&str; 5] =
         ["transport is closing", "connection error", "context deadline exceeded", "context canceled", "shutting down"];
     let is_away = status.is_server_error() && UNAVAILABLE_MESSAGES.iter().any(|words| message.contains(words));

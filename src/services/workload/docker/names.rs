@@ -43,8 +43,8 @@ pub(super) const PERSISTENT: &str = "postroad.lasting";
 /// The suffix after the replica's name in the names of containers that are still being set up.
 pub(super) const DRAFT: &str = "_draft";
 
-/// The prefix of the nonexistent network that the node attaches to a container of someone else's to keep it from
-/// starting. Users see this name in the engine's error.
+/// The name prefix of a nonexistent network. The node attaches that network to a container that it does not manage, to
+/// prevent the container from starting. Users see this name in the engine's error.
 pub(super) const BLOCK: &str = "blocked-by-postroad-workload.";
 
 pub const COMPOSE_PROJECT: &str = "com.docker.compose.project";
@@ -96,7 +96,7 @@ impl Names {
         self.owner.chars().take(OWNER_CHARS).collect()
     }
 
-    /// Returns the name of the nonexistent network with which this node keeps other people's containers for a
+    /// Returns the name of the nonexistent network that this node uses to prevent unmanaged containers for a
     /// workload's services from starting.
     pub(super) fn block(&self, workload: &Name) -> String {
         format!("{BLOCK}{workload}.{}", self.short_owner())

@@ -39,7 +39,7 @@ impl SystemEngine {
 }
 
 impl Shared {
-    /// Removes a replica's networks. A project network is kept while someone else's container is attached to it.
+    /// Removes a replica's networks. A project network is kept while an unmanaged container is attached to it.
     pub(super) async fn remove_networks(&self, replica: &ReplicaId) -> Result<(), EngineError> {
         for id in inspect::list_for_replica(&self.client, &self.names, NETWORKS, replica).await? {
             if replica.is_lasting() && foreign::uses_network(&self.client, &id).await? {

@@ -39,7 +39,7 @@ impl Original {
     }
 }
 
-/// Why an original container could not be blocked from starting, or unblocked.
+/// Why an adopted container could not be blocked from starting, or unblocked.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum SealError {
     #[error("{} is corrupt; make sure that the original containers are stopped, then move it away", .0.display())]
