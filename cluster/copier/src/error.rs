@@ -30,8 +30,8 @@ pub enum Error {
 }
 
 impl Error {
-    pub(crate) fn from_io(doing: &str, what: &str, error: &io::Error) -> Self {
-        let message = format!("cannot {doing} {what}: {error}");
+    pub(crate) fn from_io(action: &str, what: &str, error: &io::Error) -> Self {
+        let message = format!("cannot {action} {what}: {error}");
         match error.kind() {
             io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => Self::NoRoom(message),
             io::ErrorKind::Unsupported | io::ErrorKind::PermissionDenied => Self::Unsound(message),

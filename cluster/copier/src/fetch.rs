@@ -78,8 +78,8 @@ async fn request_blocks(
         bytes_left = bytes_left.saturating_sub(batch.bytes.len() as u64);
         let added = work.on(vault, move |vault, disk| {
             for block in blocks {
-                let is_sound = |bytes: &&[u8]| bytes.len() as u64 <= BLOCK && hash(bytes) == block.hash;
-                let bytes = block.within(&batch.bytes).filter(is_sound);
+                let is_intact = |bytes: &&[u8]| bytes.len() as u64 <= BLOCK && hash(bytes) == block.hash;
+                let bytes = block.within(&batch.bytes).filter(is_intact);
                 match vault.add(disk, block.hash, bytes.ok_or_else(|| Error::protocol_violation("a damaged block"))?) {
                     Err(Error::NoRoom(_)) => {
                         return Err(vault.shortage(disk, bytes_before, "to store the copy (less if it compresses)"));
@@ -140,7 +140,7 @@ pub(crate) async fn serve(work: &Work<'_>, wire: &mut Wire<'_>, state: &mut Stat
         })?;
         Ok((BlockSources { vault, sources }, listing, index.block_count()))
     });
-    let (shelves, listing, block_count) = opened.await?;
+    let (block_sources, listing, block_count) = opened.await?;
     for batch in listing {
         wire.send_batch(batch).await?;
     }
@@ -156,10 +156,10 @@ pub(crate) async fn serve(work: &Work<'_>, wire: &mut Wire<'_>, state: &mut Stat
             _ => return Err(unexpected_frame()),
         }
     }
-    let shelves = Shared::new(shelves);
+    let block_sources = Shared::new(block_sources);
     for hashes in requested.chunks(BATCH_BYTES / BLOCK as usize) {
         let hashes = hashes.to_vec();
-        for batch in work.on(&shelves, move |shelves, disk| shelves.batch(disk, &hashes)).await? {
+        for batch in work.on(&block_sources, move |block_sources, disk| block_sources.batch(disk, &hashes)).await? {
             wire.send_batch(batch).await?;
         }
     }

@@ -202,12 +202,15 @@ impl Index {
             Operation::Remove(_) => !key.path.is_empty(),
             Operation::Cut(..) => existing.is_none_or(|item| item.size().is_some()),
             Operation::Put(_, item, observed) => {
-                let has_place = match key.parent() {
+                let has_valid_parent = match key.parent() {
                     Some(parent) => self.item(&parent).is_some_and(|parent| parent.shape == Shape::Directory),
                     None => matches!(item.shape, Shape::Directory | Shape::File { .. }),
                 };
                 let follows = |old: &Item| old.shape.is_compatible_with(&item.shape) && old.size() <= item.size();
-                has_place && item.is_valid() && *observed == ObservedStamp::default() && existing.is_none_or(follows)
+                has_valid_parent
+                    && item.is_valid()
+                    && *observed == ObservedStamp::default()
+                    && existing.is_none_or(follows)
             }
             Operation::Blocks(_, blocks) => existing.and_then(Item::size).is_some_and(|size| {
                 let fits = |block: &Block| {

@@ -28,7 +28,7 @@ use crate::{
     writer::{Writer, expected_metadata},
 };
 
-pub(crate) struct Intake {
+pub(crate) struct IncomingCopy {
     /// The index of the files as they will be after the commit.
     index: Index,
     /// Writes a first copy in place. No journal is needed, because there is no earlier generation to protect.
@@ -49,7 +49,7 @@ pub(crate) struct Intake {
     known_storable: BTreeSet<(usize, u32, u32, u32, Attributes)>,
 }
 
-impl Intake {
+impl IncomingCopy {
     pub(crate) fn new(index: Index, is_first: bool, roots: usize) -> Self {
         Self {
             old_totals: index.totals_of_roots(roots),

@@ -34,8 +34,8 @@ impl OutwardLinks {
         let link = OutwardLink { root: key.root, path: text(&key.path), target: text(target) };
         // Limit the links per target directory, so that many harmless links cannot crowd out one that matters.
         let directory = |link: &OutwardLink| link.target.rsplit_once('/').map(|(directory, _)| directory.to_owned());
-        let alike = self.0.iter().filter(|known| known.root == link.root && directory(known) == directory(&link));
-        if alike.count() < OUTWARD_LINKS_MAX / 8 {
+        let siblings = self.0.iter().filter(|known| known.root == link.root && directory(known) == directory(&link));
+        if siblings.count() < OUTWARD_LINKS_MAX / 8 {
             self.0.push(link);
         }
     }

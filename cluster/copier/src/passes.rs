@@ -165,8 +165,8 @@ impl Passes<'_, '_> {
                 self.wire.send(Frame::Expect(sizes)).await?;
             }
             let cost = plan.cost();
-            let young = plan.tasks.iter().filter(|task| task.is_young()).map(Task::cost);
-            let young: u64 = young.sum();
+            let recent_cost = plan.tasks.iter().filter(|task| task.is_recently_modified()).map(Task::cost);
+            let recent_cost: u64 = recent_cost.sum();
             let plan = self.make_stamps_reliable(plan).await?;
             let target = match number {
                 _ if is_move || self.is_first => Target::Wire,
@@ -181,7 +181,7 @@ impl Passes<'_, '_> {
             }
 
             pace = pace.min(pass.reading.as_secs_f64() / cost.max(1) as f64);
-            let expected = walked.took + Duration::from_secs_f64(pace * young as f64);
+            let expected = walked.took + Duration::from_secs_f64(pace * recent_cost as f64);
             // A changed block must also be written, which takes longer than hashing it.
             let rest = cost + 2 * pass.differing;
             if rest <= SMALL_PASS || rest > previous / 4 * 3 || number + 1 >= PASSES_MAX {
@@ -193,8 +193,9 @@ impl Passes<'_, '_> {
                 }
                 // Wait once, because recently written files may be idle by then.
                 has_waited = true;
-                let aged = self.work.clock.now().saturating_add(Duration::from_nanos(RACY_STAMP_WINDOW as u64));
-                self.wire.unless_interrupted(self.work.clock.sleep_until(aged)).await?;
+                let racy_window_end =
+                    self.work.clock.now().saturating_add(Duration::from_nanos(RACY_STAMP_WINDOW as u64));
+                self.wire.unless_interrupted(self.work.clock.sleep_until(racy_window_end)).await?;
             }
             previous = rest;
             walked = TimedWalk::scan_roots(self.work, self.all_roots(), Activity::Running).await?;

@@ -8,7 +8,7 @@ use crate::{
     earlier::{Keeping, keeping::record_rollback, vault::Catalog},
     error::Error,
     fetch,
-    intake::Intake,
+    intake::IncomingCopy,
     limits::WRITE_BACK_BYTES,
     mutation::{CopyFault, is_planted},
     operation::Batch,
@@ -51,8 +51,8 @@ pub(crate) async fn receive(
     let index = mem::take(&mut *index.lock());
     let is_first = state.record.copy.is_none();
     let lists = digests != offer.digests;
-    let intake = Shared::new(Intake::new(index, is_first, work.roots().len()));
-    let (lists, listing) = work.on(&intake, move |intake, disk| intake.begin(disk, lists)).await?;
+    let incoming = Shared::new(IncomingCopy::new(index, is_first, work.roots().len()));
+    let (lists, listing) = work.on(&incoming, move |incoming, disk| incoming.begin(disk, lists)).await?;
     let accepted = work.clock.now();
     wire.send(Frame::Accept(Accept { is_first, lists, differences: undetected_changes })).await?;
     if lists {
@@ -61,7 +61,7 @@ pub(crate) async fn receive(
         }
         wire.send(Frame::Listed).await?;
     }
-    let commit = take_operations(work, wire, &intake, is_first).await?;
+    let commit = take_operations(work, wire, &incoming, is_first).await?;
     reject_rolled_back_owner(work, state, keeping, commit.finished.generation.counter).await?;
     let finished = check_commit(work, &commit, state, &offer, accepted)?;
 
@@ -71,7 +71,8 @@ pub(crate) async fn receive(
     next.is_damaged = false;
     let states = [state.clone(), next];
     let keeping = keeping.clone();
-    *state = work.on(&intake, move |intake, disk| intake.commit(disk, states, &commit, fingerprint, &keeping)).await?;
+    *state =
+        work.on(&incoming, move |incoming, disk| incoming.commit(disk, states, &commit, fingerprint, &keeping)).await?;
     // The copy is committed even if the owner never receives the acknowledgement.
     drop(wire.send(Frame::Done).await);
     Ok(())
@@ -149,7 +150,7 @@ async fn claim_roots(work: &Work<'_>, state: &mut State, offer: &Offer) -> Resul
 async fn take_operations(
     work: &Work<'_>,
     wire: &mut Wire<'_>,
-    intake: &Shared<Intake>,
+    incoming: &Shared<IncomingCopy>,
     is_first: bool,
 ) -> Result<Commit, Error> {
     let mut unsynced = 0;
@@ -158,11 +159,11 @@ async fn take_operations(
         match wire.receive().await? {
             (Frame::Operations(operations), bytes) => {
                 unsynced += bytes.len() as u64;
-                work.on(intake, move |intake, disk| intake.take(disk, &Batch { operations, bytes })).await?;
+                work.on(incoming, move |incoming, disk| incoming.take(disk, &Batch { operations, bytes })).await?;
             }
-            (Frame::Expect(sizes), _) => work.on(intake, move |intake, disk| intake.expect(disk, &sizes)).await?,
+            (Frame::Expect(sizes), _) => work.on(incoming, move |incoming, disk| incoming.expect(disk, &sizes)).await?,
             (Frame::Flush, _) => {
-                work.on(intake, Intake::flush).await?;
+                work.on(incoming, IncomingCopy::flush).await?;
                 wire.send(Frame::Flushed).await?;
             }
             (Frame::Commit(commit), _) => {

@@ -37,8 +37,8 @@ impl Identity {
     fn matches(self, about: &About) -> bool {
         match self {
             Self::Directory { inode, born } => {
-                let is_as_old = born == about.born || born == 0 || about.born == 0;
-                about.kind == Kind::Directory && inode == about.stamp.inode && is_as_old
+                let has_same_birth_time = born == about.born || born == 0 || about.born == 0;
+                about.kind == Kind::Directory && inode == about.stamp.inode && has_same_birth_time
             }
             Self::File => about.kind == Kind::File,
         }
@@ -73,8 +73,8 @@ pub(crate) fn check_owned(disk: &Disk, mut known: Identities) -> Result<Identiti
         if !known.contains_key(name)
             && let Some(about) = disk.about(top(root))?
         {
-            let unfit = || Error::Unsound(format!("{name} is neither a directory nor a regular file"));
-            known.insert(name.clone(), Identity::from_metadata(&about).ok_or_else(unfit)?);
+            let unsupported = || Error::Unsound(format!("{name} is neither a directory nor a regular file"));
+            known.insert(name.clone(), Identity::from_metadata(&about).ok_or_else(unsupported)?);
             // Sync first, so that after a power failure the record cannot refer to a root that never reached the disk.
             disk.sync(root)?;
         }

@@ -63,7 +63,7 @@ impl Task {
         OPEN_COST + self.bytes()
     }
 
-    pub(crate) const fn is_young(&self) -> bool {
+    pub(crate) const fn is_recently_modified(&self) -> bool {
         self.until.is_none()
     }
 
@@ -249,8 +249,8 @@ impl Reader<'_> {
         let compared = self.compare(&job.task, &*file, mem::take(&mut job.hashes));
         let Some(blocks_differ) = found.unless_vanished(disk, activity, compared)? else { return Ok(Outcome::Gone) };
         differs |= blocks_differ;
-        let has_its_stamp = || file.about().is_ok_and(|about| about.stamp == found.about.stamp);
-        Ok(if differs && job.task.was_trusted && has_its_stamp() { Outcome::UndetectedChange } else { Outcome::Read })
+        let has_same_stamp = || file.about().is_ok_and(|about| about.stamp == found.about.stamp);
+        Ok(if differs && job.task.was_trusted && has_same_stamp() { Outcome::UndetectedChange } else { Outcome::Read })
     }
 
     fn put(&mut self, key: &Key, item: Item) {

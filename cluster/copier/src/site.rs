@@ -26,7 +26,7 @@ use crate::{
     standby::{CheckedCopy, digest_of_empty_root, inspect},
     stored::{self, INDEX},
     wire::{Frame, Stream, Wire, drive},
-    work::{Work, run_alone},
+    work::{Work, run_read_only},
 };
 
 /// One workload's data on one host.
@@ -125,7 +125,7 @@ impl Site {
             None => {}
         }
         let wall = work.clock.wall();
-        let founded = work.run(move |disk| {
+        let became_owner = work.run(move |disk| {
             next.roots = roots::check_all_owned(disk, Identities::new())?;
             if was_standby {
                 takeover::prepare(disk, &Index::read(disk, INDEX).ok().flatten().unwrap_or_default(), wall)?;
@@ -137,7 +137,7 @@ impl Site {
             drop(takeover::finish(disk));
             Ok(next.reported_record())
         });
-        founded.await
+        became_owner.await
     }
 
     /// Makes a standby the owner, provided that it has a complete and unmodified copy of generation `of`.
@@ -170,8 +170,8 @@ impl Site {
         if state.record.term > since {
             return Err(Error::Superseded(state.record.term));
         }
-        let has_it = state.record.copy.is_some_and(|copy| copy.generation == of) && !state.is_applying;
-        if state.record.role != Role::Standby || !has_it {
+        let has_generation = state.record.copy.is_some_and(|copy| copy.generation == of) && !state.is_applying;
+        if state.record.role != Role::Standby || !has_generation {
             return Err(Error::Lost("this host does not have the copy that it should start from".into()));
         }
         if may_lack_roots {
@@ -250,12 +250,12 @@ impl Site {
             (Role::Standby, _) => state.change(&work, |state| raise_term(state, term)).await?,
             (Role::Owner { .. }, Some(last)) if term > last.generation.term => {
                 let epoch = work.epoch();
-                let doubted = work.run(move |disk| {
+                let index_checked = work.run(move |disk| {
                     let mut index = Index::load(disk)?;
                     index.follow_clock(epoch);
                     if index.is_changed { index.forget_stored(disk) } else { Ok(()) }
                 });
-                doubted.await?;
+                index_checked.await?;
                 raise_term(&mut state, term);
                 state.record.role = Role::Standby;
                 state.record.copy = Some(last);
@@ -397,7 +397,7 @@ impl Site {
 /// Fails with `Lost` whenever [`Site::confirm`] would. This is read-only, so it may run concurrently with any call of a
 /// [`Site`].
 pub async fn check_roots(files: &Arc<dyn Files>, threads: &dyn Threads) -> Result<(), Error> {
-    let checked = run_alone(files, threads, |disk| match State::load(disk)? {
+    let checked = run_read_only(files, threads, |disk| match State::load(disk)? {
         Some(state) if matches!(state.record.role, Role::Owner { .. }) => roots::check(disk, &state.roots),
         Some(_) => Err(Error::Lost("this host does not own the data".into())),
         None => Err(unrecorded_error()),
@@ -408,7 +408,7 @@ pub async fn check_roots(files: &Arc<dyn Files>, threads: &dyn Threads) -> Resul
 /// Fails with `Lost` if a root of a standby's copy is missing, or was replaced or emptied. This is cheap and read-only,
 /// so it may run often and concurrently with any call of a [`Site`].
 pub async fn check_copy(files: &Arc<dyn Files>, threads: &dyn Threads) -> Result<(), Error> {
-    let checked = run_alone(files, threads, |disk| {
+    let checked = run_read_only(files, threads, |disk| {
         let Some(state) = State::load(disk)? else { return Ok(()) };
         if state.record.role != Role::Standby || state.is_applying || state.reported_record().copy.is_none() {
             return Ok(());

@@ -112,10 +112,10 @@ impl Walk {
             );
         }
         found.stable_sort_by(|one, other| one.key.cmp(&other.key));
-        let mut firsts = BTreeMap::new();
+        let mut first_paths = BTreeMap::new();
         for one in found.iter_mut().filter(|one| one.about.kind == Kind::File && one.about.links > 1) {
             let inode = (one.key.root, one.about.stamp.inode, one.about.born);
-            let first = firsts.entry(inode).or_insert_with(|| one.key.path.clone());
+            let first = first_paths.entry(inode).or_insert_with(|| one.key.path.clone());
             Arc::make_mut(one).first = (*first != one.key.path).then(|| first.clone());
         }
         Ok(Self { found, roots, now })

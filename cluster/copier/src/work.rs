@@ -37,11 +37,11 @@ impl Disk {
     /// Makes one call to the port, and adds the action and the path to any error.
     pub(crate) fn at<T>(
         &self,
-        doing: &str,
+        action: &str,
         place: Place<'_>,
         call: impl FnOnce(&dyn Files) -> io::Result<T>,
     ) -> Result<T, Error> {
-        call(&*self.files).map_err(|error| Error::from_io(doing, &self.name(place), &error))
+        call(&*self.files).map_err(|error| Error::from_io(action, &self.name(place), &error))
     }
 
     pub(crate) fn about(&self, place: Place<'_>) -> Result<Option<About>, Error> {
@@ -162,7 +162,7 @@ impl Drop for Work<'_> {
 }
 
 /// Runs a read-only job, which later calls do not need to wait for.
-pub(crate) fn run_alone<T: Send + 'static>(
+pub(crate) fn run_read_only<T: Send + 'static>(
     files: &Arc<dyn Files>,
     threads: &dyn Threads,
     job: impl FnOnce(&Disk) -> Result<T, Error> + Send + 'static,

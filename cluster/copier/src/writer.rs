@@ -161,8 +161,8 @@ impl Writer {
             let Some(Item { shape: Shape::Link { first }, .. }) = index.item(key) else { continue };
             disk.check_cancelled()?;
             if let Some(file) = disk.about(key.with(first).place())?.filter(|file| file.kind == Kind::File) {
-                let is_it = |about: &About| about.kind == Kind::File && about.stamp.inode == file.stamp.inode;
-                ensure(disk, key, New::HardLink { existing: first }, is_it)?;
+                let is_same_inode = |about: &About| about.kind == Kind::File && about.stamp.inode == file.stamp.inode;
+                ensure(disk, key, New::HardLink { existing: first }, is_same_inode)?;
             }
         }
         // A file's first path sorts before its other hard links, so their stamps are final when they are read.

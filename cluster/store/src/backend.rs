@@ -83,17 +83,17 @@ pub(crate) struct Backend {
     /// Whether the last operation changed the file's length.
     was_resized: AtomicBool,
     /// Whether a sync must precede the next write of redb's header.
-    owes_sync: AtomicBool,
+    needs_sync: AtomicBool,
 }
 
 impl Backend {
     pub(crate) const fn new(file: Arc<dyn DiskFile>, latch: Arc<FailureLatch>) -> Self {
-        Self { file, latch, was_resized: AtomicBool::new(false), owes_sync: AtomicBool::new(false) }
+        Self { file, latch, was_resized: AtomicBool::new(false), needs_sync: AtomicBool::new(false) }
     }
 
     fn sync_now(&self) -> io::Result<()> {
         self.latch.check().map_err(io::Error::other)?;
-        self.owes_sync.store(false, Ordering::Relaxed);
+        self.needs_sync.store(false, Ordering::Relaxed);
         self.file.sync().inspect_err(|error| drop(self.latch.close(StoreError::sync(self.latch.file(), "sync", error))))
     }
 
@@ -121,7 +121,7 @@ impl StorageBackend for Backend {
         // redb syncs a grown file while it holds a lock that every read needs, so a stalled disk would block actors.
         // That sync only makes the new length durable before redb's header refers to it, and can wait until then.
         if self.was_resized.swap(false, Ordering::Relaxed) {
-            self.owes_sync.store(true, Ordering::Relaxed);
+            self.needs_sync.store(true, Ordering::Relaxed);
             return Ok(());
         }
         self.sync_now()
@@ -129,7 +129,7 @@ impl StorageBackend for Backend {
 
     fn write(&self, offset: u64, data: &[u8]) -> io::Result<()> {
         self.was_resized.store(false, Ordering::Relaxed);
-        if offset == 0 && self.owes_sync.load(Ordering::Relaxed) {
+        if offset == 0 && self.needs_sync.load(Ordering::Relaxed) {
             self.sync_now()?;
         }
         self.run("write", |file| file.write(offset + HEADER_BYTES, data))

@@ -69,11 +69,11 @@ pub(crate) struct Database {
 }
 
 impl Database {
-    /// Opens the file of `kind`. If the file is new and `may_make` is set, initializes it with `tables`.
+    /// Opens the file of `kind`. If the file is new and `create_if_new` is set, initializes it with `tables`.
     pub(crate) fn open(
         disk: &dyn Disk,
         kind: Kind,
-        may_make: bool,
+        create_if_new: bool,
         tables: impl Fn(&WriteTransaction) -> Result<(), redb::Error>,
     ) -> Result<Self, StoreError> {
         let name = kind.file();
@@ -81,7 +81,7 @@ impl Database {
         let file = BackloggedFile::new(file, name);
         match read_header(&*file, kind, Level::NEWEST)? {
             Header::Initialized(level) => Self::attach(&file, kind, level),
-            Header::Uninitialized if may_make => Self::initialize(&file, kind, tables),
+            Header::Uninitialized if create_if_new => Self::initialize(&file, kind, tables),
             Header::Uninitialized => Err(StoreError::Missing { file: name }),
         }
     }

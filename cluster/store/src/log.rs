@@ -71,10 +71,10 @@ struct Memory {
     vote: Option<Vec<u8>>,
     committed: Option<Vec<u8>>,
     /// Whether `committed` is newer than the value in the database.
-    committed_waits: bool,
+    is_committed_dirty: bool,
     is_catching_up: bool,
     /// Whether `is_catching_up` differs from the value in the database.
-    catching_up_waits: bool,
+    is_catching_up_dirty: bool,
 }
 
 impl Memory {
@@ -123,8 +123,8 @@ impl Memory {
 }
 
 impl LogStore {
-    pub(crate) fn open(disk: &dyn Disk, writing: WriteMode, may_make: bool) -> Result<Self, StoreError> {
-        let database = Database::open(disk, Kind::Log, may_make, |transaction| {
+    pub(crate) fn open(disk: &dyn Disk, writing: WriteMode, create_if_new: bool) -> Result<Self, StoreError> {
+        let database = Database::open(disk, Kind::Log, create_if_new, |transaction| {
             transaction.open_table(ENTRIES)?;
             transaction.open_table(METADATA)?;
             Ok(())
@@ -177,7 +177,7 @@ impl LogStore {
     pub fn save_committed(&self, committed: Vec<u8>) -> Result<(), StoreError> {
         let mut memory = self.memory()?;
         memory.committed = Some(committed);
-        memory.committed_waits = true;
+        memory.is_committed_dirty = true;
         Ok(())
     }
 
@@ -190,7 +190,7 @@ impl LogStore {
     #[doc(hidden)]
     pub fn set_catching_up(&self, is_catching_up: bool) -> Result<(), StoreError> {
         let mut memory = self.memory()?;
-        memory.catching_up_waits ^= memory.is_catching_up != is_catching_up;
+        memory.is_catching_up_dirty ^= memory.is_catching_up != is_catching_up;
         memory.is_catching_up = is_catching_up;
         Ok(())
     }
@@ -387,9 +387,9 @@ impl LogCommitter {
     fn commit_with(&self, batch: &[Numbered<Operation>]) -> Result<(), StoreError> {
         let (committed, is_catching_up) = {
             let mut memory = lock(&self.memory);
-            let waits = std::mem::take(&mut memory.committed_waits);
-            let is_catching_up = std::mem::take(&mut memory.catching_up_waits).then_some(memory.is_catching_up);
-            (if waits { memory.committed.clone() } else { None }, is_catching_up)
+            let is_dirty = std::mem::take(&mut memory.is_committed_dirty);
+            let is_catching_up = std::mem::take(&mut memory.is_catching_up_dirty).then_some(memory.is_catching_up);
+            (if is_dirty { memory.committed.clone() } else { None }, is_catching_up)
         };
         self.database.write(|transaction| {
             for numbered in batch {
@@ -457,7 +457,7 @@ impl Committer for LogCommitter {
 
     fn close(&self) {
         // An error is harmless here, because the next start just finds an older commit index.
-        if lock(&self.memory).committed_waits {
+        if lock(&self.memory).is_committed_dirty {
             let _ = self.commit_with(&[]);
         }
     }

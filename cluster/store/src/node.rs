@@ -88,8 +88,8 @@ impl fmt::Debug for NodeStore {
 }
 
 impl NodeStore {
-    pub(crate) fn open(disk: &dyn Disk, writing: WriteMode, may_make: bool) -> Result<Self, StoreError> {
-        let database = Database::open(disk, Kind::Node, may_make, |transaction| {
+    pub(crate) fn open(disk: &dyn Disk, writing: WriteMode, create_if_new: bool) -> Result<Self, StoreError> {
+        let database = Database::open(disk, Kind::Node, create_if_new, |transaction| {
             for table in Table::ALL {
                 transaction.open_table(table.definition())?;
             }

@@ -49,8 +49,8 @@ struct Snapshot {
 }
 
 impl StateStore {
-    pub(crate) fn open(disk: &dyn Disk, writing: WriteMode, may_make: bool) -> Result<Self, StoreError> {
-        let database = Database::open(disk, Kind::State, may_make, |transaction| {
+    pub(crate) fn open(disk: &dyn Disk, writing: WriteMode, create_if_new: bool) -> Result<Self, StoreError> {
+        let database = Database::open(disk, Kind::State, create_if_new, |transaction| {
             transaction.open_table(CHUNKS)?;
             transaction.open_table(HEADS)?;
             Ok(())

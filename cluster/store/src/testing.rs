@@ -26,7 +26,7 @@ struct Gate {
 
 #[derive(Debug, Default)]
 struct GateState {
-    is_shut: bool,
+    is_blocking: bool,
     fails: bool,
     is_full: bool,
     /// The number of syncs that are blocked.
@@ -42,8 +42,8 @@ struct MemoryFile {
 
 impl MemoryDisk {
     /// Blocks or unblocks all syncs.
-    pub(crate) fn shut(&self, is_shut: bool) {
-        lock(&self.gate.state).is_shut = is_shut;
+    pub(crate) fn block_syncs(&self, is_blocking: bool) {
+        lock(&self.gate.state).is_blocking = is_blocking;
         self.gate.changed.notify_all();
     }
 
@@ -131,7 +131,7 @@ impl DiskFile for MemoryFile {
         let mut state = lock(&self.gate.state);
         state.blocked += 1;
         self.gate.changed.notify_all();
-        let mut state = self.gate.changed.wait_while(state, |state| state.is_shut).unwrap();
+        let mut state = self.gate.changed.wait_while(state, |state| state.is_blocking).unwrap();
         state.blocked -= 1;
         state.syncs += 1;
         if state.fails { Err(io::ErrorKind::StorageFull.into()) } else { Ok(()) }

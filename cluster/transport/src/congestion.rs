@@ -308,9 +308,9 @@ impl Controller for CircuitController {
         self.in_flight = self.in_flight.saturating_sub(lost_bytes);
         // An event without lost bytes means that a router marked a packet (ECN).
         let may_be_random = !is_persistent_congestion && lost_bytes > 0;
-        let is_excused =
+        let is_tolerated =
             self.is_from_before_move(sent) || (may_be_random && self.random_loss.is_random_loss(lost_bytes));
-        if !is_excused {
+        if !is_tolerated {
             self.cubic.on_congestion_event(now, sent, is_persistent_congestion, lost_bytes);
         }
     }

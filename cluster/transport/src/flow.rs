@@ -192,10 +192,10 @@ pub fn pump_tethered<'a>(
                 return Pumped::Ended(end);
             }
         };
-        let goes_on = (failure.is_none() || !sides.sink.is_shut) && poll_fn(|_| tether.poll_is_detached()).await;
+        let is_detached = (failure.is_none() || !sides.sink.is_shut) && poll_fn(|_| tether.poll_is_detached()).await;
         if let Some(end) = &failure {
             sides.code = end.code();
-            if goes_on {
+            if is_detached {
                 // A handover ended the stream, so the data is incomplete.
                 return Pumped::Ended(end.clone());
             }
@@ -203,7 +203,7 @@ pub fn pump_tethered<'a>(
         }
         sides.done = true;
         drop(sides);
-        if goes_on {
+        if is_detached {
             Pumped::Detached(Box::new(LocalEnd::join(source, sink, None)))
         } else if sink.is_shut && failure.is_none() {
             Pumped::Ended(FlowEnd::Finished)

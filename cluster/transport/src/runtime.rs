@@ -42,7 +42,7 @@ impl DriverRuntime {
 
 impl Runtime for DriverRuntime {
     fn new_timer(&self, at: Instant) -> Pin<Box<dyn AsyncTimer>> {
-        let _there = self.0.enter();
+        let _entered = self.0.enter();
         TokioRuntime.new_timer(at)
     }
 
@@ -240,7 +240,7 @@ mod tests {
     async fn a_driver_stays_on_the_runtime_of_its_endpoint() {
         let (answer, answered) = oneshot::channel();
         let (end, ended) = oneshot::channel::<()>();
-        let carriage = tokio::task::spawn_blocking(move || {
+        let io_thread = tokio::task::spawn_blocking(move || {
             let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
             runtime.block_on(async {
                 answer.send((DriverRuntime::current(), Handle::current().id())).expect("the test is waiting");
@@ -258,7 +258,7 @@ mod tests {
         assert_eq!(ran, there);
         assert_ne!(ran, Handle::current().id());
         end.send(()).unwrap();
-        carriage.await.unwrap();
+        io_thread.await.unwrap();
     }
 
     #[tokio::test]

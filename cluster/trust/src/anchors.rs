@@ -89,10 +89,10 @@ impl Anchors {
     ) -> Result<Verified<SnapshotKey>, TrustError> {
         self.check_revoked(node)?;
         let statement = snapshot_key_statement(&self.cluster, node, public);
-        let stands_behind = |authority: &[u8]| {
+        let has_signed = |authority: &[u8]| {
             self.readable(authority).is_some_and(|read| verify_signature(&read.public, &statement, signature).is_ok())
         };
-        if self.authorities.iter().any(|authority| stands_behind(authority)) {
+        if self.authorities.iter().any(|authority| has_signed(authority)) {
             return Ok(Verified::new_unchecked(SnapshotKey { node, public: *public }));
         }
         Err(TrustError::SignatureInvalid)

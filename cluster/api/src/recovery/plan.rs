@@ -135,8 +135,8 @@ fn describe_alternatives(points: &RestorePoints<'_>, chosen: &Moment) -> Vec<Str
     let name = &points.status.name;
     let is_promoted = points.choose(&Selector::StandbyCopy) == Ok(chosen);
     let is_discarded = |point: &&Moment| {
-        let is_not_kept = point.kind == MomentKind::EarlierCopy || point.is_dropped_by_promotion;
-        is_promoted && point.node == chosen.node && is_not_kept
+        let is_lost_on_promotion = point.kind == MomentKind::EarlierCopy || point.is_dropped_by_promotion;
+        is_promoted && point.node == chosen.node && is_lost_on_promotion
     };
     let others = points.all.iter().filter(|point| *point != chosen);
     let mut sentences = Vec::new();

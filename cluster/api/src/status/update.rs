@@ -74,9 +74,9 @@ impl RunStatus {
         let state = self.state.as_str();
         let done = self.done();
         let all = self.nodes.len();
-        let is_halfway = !self.is_restore && !matches!(self.state, RunState::Running | RunState::Finished);
+        let is_interrupted = !self.is_restore && !matches!(self.state, RunState::Running | RunState::Finished);
         let reached = self.nodes.iter().filter(|node| matches!(node.phase, Phase::Done | Phase::Unobserved));
-        let reached = some(reached.filter(|_| is_halfway).map(|node| node.name.as_str()));
+        let reached = some(reached.filter(|_| is_interrupted).map(|node| node.name.as_str()));
         let after = |lead: &str, names: String| if names.is_empty() { names } else { format!("{lead}{names}") };
         let busy = after(", ", busy);
         let reached = after("; the new release is running on ", reached);
@@ -98,7 +98,7 @@ impl RunStatus {
     /// What an operator can do next, if anything.
     #[must_use]
     pub fn advice(&self) -> Option<String> {
-        let has_left_some = self.nodes.iter().any(|node| node.phase != Phase::Done);
+        let has_remaining_nodes = self.nodes.iter().any(|node| node.phase != Phase::Done);
         let mut advice = match self.state {
             RunState::Running => return Some("To stop after the current node: postroad update pause".to_owned()),
             RunState::Paused => vec!["To continue: postroad update retry".to_owned()],
@@ -110,7 +110,7 @@ impl RunStatus {
             RunState::Finished if self.failed().is_some() => {
                 vec!["To update the nodes that were rolled back: postroad update start ARCHIVE".to_owned()]
             }
-            RunState::Finished if has_left_some => {
+            RunState::Finished if has_remaining_nodes => {
                 vec![
                     "To update the remaining nodes, fix the problems listed in their notes and run: postroad update \
                      retry"

@@ -271,9 +271,9 @@ impl WorkloadStatus {
             return None;
         }
         let spares = self.would_step_in.join(", then ");
-        let steps_in = (!spares.is_empty())
+        let spare_failover = (!spares.is_empty())
             .then(|| format!("if the control nodes are down, the relays fail it over to a spare: {spares}"));
-        steps_in.or_else(|| {
+        spare_failover.or_else(|| {
             Some(format!("replacing a replica requires the control nodes: {}", self.needs_control.as_ref()?))
         })
     }

@@ -152,9 +152,9 @@ pub fn find_gaps(
     let mut gaps = BTreeMap::new();
     let Some(containers) = &spec.containers else { return gaps };
     let available = spec.policy.available_services(spec.from.values());
-    let lasting: Vec<_> = services.iter().filter(|(_, traits)| !traits.is_one_off).collect();
-    for &(name, traits) in &lasting {
-        let is_main = *name == containers.service || (containers.service.is_empty() && lasting.len() == 1);
+    let long_running: Vec<_> = services.iter().filter(|(_, traits)| !traits.is_one_off).collect();
+    for &(name, traits) in &long_running {
+        let is_main = *name == containers.service || (containers.service.is_empty() && long_running.len() == 1);
         let is_available = available.contains(name) || (is_main && available.contains(""));
         gaps.insert(name.clone(), traits.gap(name, containers, has_original, is_available));
     }

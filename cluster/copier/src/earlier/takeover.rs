@@ -20,7 +20,7 @@ use crate::{
     ports::Threads,
     room,
     sources::Sources,
-    work::{Disk, run_alone},
+    work::{Disk, run_read_only},
 };
 
 /// Makes the copies that match `is_wanted` self-contained, before the workload starts writing to this host's files.
@@ -102,7 +102,7 @@ pub async fn dropped_by_promotion(
     threads: &dyn Threads,
     costs: &[CompletionCost],
 ) -> Result<Vec<WallTime>, Error> {
-    let bytes_max = run_alone(files, threads, completion_bytes_max).await?;
+    let bytes_max = run_read_only(files, threads, completion_bytes_max).await?;
     Ok(costs.iter().filter(|cost| cost.bytes > bytes_max).map(|cost| cost.taken).collect())
 }
 

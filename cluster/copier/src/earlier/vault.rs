@@ -336,7 +336,7 @@ impl Vault {
             }
         }
         let dead = self.blocks.iter().filter(|(hash, _)| !live.contains_key(*hash));
-        let thinned = dead.map(|(_, location)| location.pack).collect_set();
+        let packs_with_dead_blocks = dead.map(|(_, location)| location.pack).collect_set();
         self.blocks = live;
         self.reading = None;
         self.space_budget = SpaceBudget::default();
@@ -346,7 +346,7 @@ impl Vault {
         let mut named = packs.iter().copied().map(pack_name).collect_set();
         named.extend(self.catalog.copies.keys().copied().map(index_name));
         remove_files(disk, |name| !named.contains(name))?;
-        for pack in thinned.intersection(&packs).filter(|pack| !self.missing_packs.contains(pack)) {
+        for pack in packs_with_dead_blocks.intersection(&packs).filter(|pack| !self.missing_packs.contains(pack)) {
             self.punch_gaps(disk, *pack)?;
         }
         Ok(())

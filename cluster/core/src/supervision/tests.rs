@@ -22,7 +22,7 @@ struct Bench {
     timers: Vec<(MonotonicTime, Event)>,
     restarts: Vec<(MonotonicTime, Duration)>,
     failed: Option<String>,
-    stubborn: bool,
+    ignores_stop: bool,
 }
 
 impl Bench {
@@ -36,7 +36,7 @@ impl Bench {
             timers: Vec::new(),
             restarts: Vec::new(),
             failed: None,
-            stubborn: false,
+            ignores_stop: false,
         };
         bench.give(Event::Begin);
         bench
@@ -60,7 +60,7 @@ impl Bench {
             }
             Effect::Stop { id, run } => {
                 self.log.push(format!("stop {id}"));
-                if !self.stubborn {
+                if !self.ignores_stop {
                     self.give(Event::Exited { id, run, exit: Exit::Normal });
                 }
             }
@@ -202,7 +202,7 @@ fn child_that_does_not_stop_is_killed_and_then_abandoned() {
     let plain = rule(Restart::Permanent, Strategy::OneForOne);
     let mut bench = Bench::new(&[("a", plain), ("b", plain)]);
     bench.take_log();
-    bench.stubborn = true;
+    bench.ignores_stop = true;
     bench.give(Event::Stop);
     assert_eq!(bench.take_log(), "stop b");
     bench.pass(Duration::from_secs(5));
@@ -249,8 +249,8 @@ proptest! {
         steps in proptest::collection::vec((0_usize..6, 0_u8..5, 0_u64..40_000), 1..120),
     ) {
         let names = ["a", "b", "c", "d", "e"];
-        let seats: Vec<(&str, Rule)> = names.iter().copied().zip(children).collect();
-        let mut bench = Bench::new(&seats);
+        let named_rules: Vec<(&str, Rule)> = names.iter().copied().zip(children).collect();
+        let mut bench = Bench::new(&named_rules);
         for (index, action, wait_ms) in steps {
             let name = names[index % names.len()];
             if bench.supervision.places.contains_key(name) {

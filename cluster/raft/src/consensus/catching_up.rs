@@ -12,8 +12,9 @@ use crate::log::{RaftLog, failed};
 /// Whether a starting member still has to catch up. The flag is persisted with the member's first log entry.
 pub(super) fn begins_behind(log: &RaftLog) -> io::Result<bool> {
     // A member that has voted for itself is not behind. After a recovery, it continues alone with the log that it has.
-    let has_stood = log.stored_vote()?.is_some_and(|vote| vote.node == log.me);
-    let is_behind = !has_stood && (log.read_last_log_id()?.is_none() || log.store.is_catching_up().map_err(failed)?);
+    let has_voted_for_self = log.stored_vote()?.is_some_and(|vote| vote.node == log.me);
+    let is_behind =
+        !has_voted_for_self && (log.read_last_log_id()?.is_none() || log.store.is_catching_up().map_err(failed)?);
     log.store.set_catching_up(is_behind).map_err(failed)?;
     Ok(is_behind)
 }

@@ -176,12 +176,12 @@ fn a_member_reports_why_it_has_stopped() {
         world.crash(node(2)).await;
         assert!(!waits.await.unwrap().is_empty());
         assert!(member.status().stopped.is_some());
-        assert!(matches!(alone_of(&member).await, Err(ProposeError::Stopped { .. })));
+        assert!(matches!(propose_once(&member).await, Err(ProposeError::Stopped { .. })));
         assert_eq!(member.leadership().get().leader, None);
     });
 }
 
-async fn alone_of(member: &postroad_raft::Consensus) -> Result<(), ProposeError> {
+async fn propose_once(member: &postroad_raft::Consensus) -> Result<(), ProposeError> {
     let command =
         Command { at: WallTime(5_000_000), proposer: node(1), expected: None, action: Action::PolicyLeaseRenew };
     member.propose(command).await.map(drop)

@@ -34,7 +34,7 @@ pub(crate) const TIMING: Timeouts = Timeouts {
 };
 
 /// The maximum time to wait for a condition, in virtual time.
-const PATIENCE: Duration = Duration::from_mins(1);
+const WAIT_TIMEOUT: Duration = Duration::from_mins(1);
 
 pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
@@ -146,7 +146,7 @@ struct Checks {
     states: BTreeMap<u64, u64>,
     leaders: BTreeMap<u64, NodeId>,
     installs: u64,
-    wrong: Vec<String>,
+    violations: Vec<String>,
     trace: String,
 }
 
@@ -156,7 +156,7 @@ impl Checks {
     fn state(&mut self, node: NodeId, entry: &AppliedEntry) {
         let known = *self.states.entry(entry.index).or_insert(entry.state_hash);
         if known != entry.state_hash {
-            self.wrong.push(format!("{node} has another state after entry {}", entry.index));
+            self.violations.push(format!("{node} has another state after entry {}", entry.index));
         }
     }
 
@@ -170,7 +170,7 @@ impl Observer for Watcher {
         let mut checks = lock(&self.0.checks);
         let known = *checks.entries.entry(entry.index).or_insert((entry.term, entry.entry_hash));
         if known != (entry.term, entry.entry_hash) {
-            checks.wrong.push(format!("{node} has applied another entry {}", entry.index));
+            checks.violations.push(format!("{node} has applied another entry {}", entry.index));
         }
         checks.state(node, entry);
         checks.line(self.0.begin.elapsed(), &format!("{node} applies {entry:?}"));
@@ -187,7 +187,7 @@ impl Observer for Watcher {
         let mut checks = lock(&self.0.checks);
         let known = *checks.leaders.entry(term).or_insert(leader);
         if known != leader {
-            checks.wrong.push(format!("{node} sees {leader} lead term {term}, which {known} led"));
+            checks.violations.push(format!("{node} sees {leader} lead term {term}, which {known} led"));
         }
         checks.line(self.0.begin.elapsed(), &format!("{node} sees {leader} lead {term}"));
     }
@@ -363,7 +363,7 @@ impl World {
         let begin = Instant::now();
         while !condition().await {
             let states: Vec<_> = self.running().into_iter().map(|node| self.status(node)).collect();
-            assert!(begin.elapsed() < PATIENCE, "timed out waiting until {what}: {states:#?}");
+            assert!(begin.elapsed() < WAIT_TIMEOUT, "timed out waiting until {what}: {states:#?}");
             sleep(Duration::from_millis(20)).await;
         }
     }
@@ -401,7 +401,7 @@ impl World {
                 Err(ProposeError::NotLeader { .. } | ProposeError::Unknown { .. } | ProposeError::Stopped { .. }) => {}
                 Err(error) => panic!("{error}"),
             }
-            assert!(begin.elapsed() < PATIENCE, "timed out waiting for an acknowledgement");
+            assert!(begin.elapsed() < WAIT_TIMEOUT, "timed out waiting for an acknowledgement");
             sleep(Duration::from_millis(20)).await;
         }
     }
@@ -420,7 +420,7 @@ impl World {
         })
         .await;
         let checks = lock(&self.shared.checks);
-        assert_eq!(checks.wrong, Vec::<String>::new());
+        assert_eq!(checks.violations, Vec::<String>::new());
         for index in &self.acknowledged {
             assert!(checks.entries.contains_key(index), "entry {index} was acknowledged and never applied");
         }
@@ -430,7 +430,7 @@ impl World {
     }
 
     pub(crate) fn contradictions(&self) -> Vec<String> {
-        lock(&self.shared.checks).wrong.clone()
+        lock(&self.shared.checks).violations.clone()
     }
 
     pub(crate) fn installs(&self) -> u64 {

@@ -16,11 +16,11 @@ fn put(key: u8, len: usize) -> Vec<KeyWrite> {
 fn write_that_times_out_leaves_the_store_open_and_completes_later() {
     let disk = MemoryDisk::default();
     let store = NodeStore::open_alone(&disk, WriteMode::Thread).unwrap();
-    disk.shut(true);
+    disk.block_syncs(true);
     let timed_out = store.queue.write_within(put(1, 1), 1, Duration::from_millis(20));
     let failure = store.failure();
     let pending = store.oldest_pending_write();
-    disk.shut(false);
+    disk.block_syncs(false);
     assert_eq!(timed_out.unwrap_err().code().as_str(), "STORE_BUSY");
     assert_eq!((failure, pending), (None, Some(1)));
     store.write(put(2, 1)).unwrap();
@@ -34,14 +34,14 @@ fn reads_do_not_wait_for_a_stalled_sync_even_while_the_file_grows() {
         let disk = MemoryDisk::default();
         let store = NodeStore::open_alone(&disk, WriteMode::Thread).unwrap();
         store.write(put(1, 1)).unwrap();
-        disk.shut(true);
+        disk.block_syncs(true);
         store.write_then(put(2, len), expect_ok()).unwrap();
         disk.await_blocked_sync();
         let (sender, receiver) = mpsc::channel();
         let reader = store.clone();
         let reading = thread::spawn(move || sender.send(reader.list(Table::Promise)));
         let rows = receiver.recv_timeout(PATIENCE);
-        disk.shut(false);
+        disk.block_syncs(false);
         assert_eq!(rows, Ok(Ok(vec![(vec![1], vec![1])])), "{len} bytes");
         reading.join().unwrap().unwrap();
     }

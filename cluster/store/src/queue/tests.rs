@@ -32,12 +32,12 @@ fn writes_queued_during_a_sync_are_readable_immediately_and_committed_together()
         log.append(vec![(index, vec![index as u8])], done).unwrap();
     };
     let before = disk.syncs();
-    disk.shut(true);
+    disk.block_syncs(true);
     (0..200).for_each(append);
     assert_eq!(log.entries(0, 200, usize::MAX).unwrap().len(), 200);
     assert_eq!(log.last().unwrap(), Some((199, vec![199])));
     assert!(lock(&results).is_empty(), "nothing is acknowledged before it is synced");
-    disk.shut(false);
+    disk.block_syncs(false);
     drop(databases);
     let results = lock(&results);
     assert_eq!(*results, (0..200).map(|index| (index, Ok(()))).collect::<Vec<_>>());
@@ -49,7 +49,7 @@ fn writes_queued_during_a_sync_are_readable_immediately_and_committed_together()
 fn full_queue_rejects_node_writes_and_blocks_log_appends() {
     let disk = MemoryDisk::default();
     let databases = Databases::open(&disk, WriteMode::Thread).unwrap();
-    disk.shut(true);
+    disk.block_syncs(true);
     // Twice the limit is more than the queue and the current commit can hold together.
     let large = limits::STORE_VALUE_BYTES_MAX;
     let mut refused = 0;
@@ -74,7 +74,7 @@ fn full_queue_rejects_node_writes_and_blocks_log_appends() {
             counter.fetch_add(1, Ordering::SeqCst);
         }
     });
-    disk.shut(false);
+    disk.block_syncs(false);
     appending.join().unwrap();
     assert_eq!(appended.load(Ordering::SeqCst), total, "every blocked append should complete");
     assert_eq!(databases.log.last().unwrap().map(|(index, _)| index), Some(total as u64 - 1));
@@ -87,14 +87,14 @@ fn a_failed_sync_fails_every_waiting_write() {
     let disk = MemoryDisk::default();
     let databases = Databases::open(&disk, WriteMode::Thread).unwrap();
     disk.fail_syncs(true);
-    disk.shut(true);
+    disk.block_syncs(true);
     let results = Arc::new(Mutex::new(Vec::new()));
     for index in 0..50 {
         let results = Arc::clone(&results);
         let done: Done = Box::new(move |result| lock(&results).push(result.map_err(|error| error.code().as_str())));
         databases.log.append(vec![(index, vec![])], done).unwrap();
     }
-    disk.shut(false);
+    disk.block_syncs(false);
     assert_eq!(databases.node.write(put(1, 1)).unwrap_err().code().as_str(), "STORE_DISK_FAILED");
     assert_eq!(databases.state.save_snapshot(vec![], vec![1]).unwrap_err().code().as_str(), "STORE_DISK_FAILED");
     assert_eq!(databases.state.snapshot().unwrap_err().code().as_str(), "STORE_CLOSED");

@@ -33,9 +33,9 @@ impl RandomLoss {
     /// up.
     pub(super) fn is_random_loss(&mut self, bytes: u64) -> bool {
         let has_queue = self.round_trip.saturating_sub(self.base) > (self.base / 4).max(RANDOM_LOSS_QUEUE_MIN);
-        let is_excused = !has_queue && bytes <= self.allowance;
+        let is_tolerated = !has_queue && bytes <= self.allowance;
         self.allowance = self.allowance.saturating_sub(bytes);
-        is_excused
+        is_tolerated
     }
 }
 
@@ -48,13 +48,13 @@ mod tests {
 
     #[test]
     fn only_rare_losses_are_treated_as_random() {
-        for (one_in, is_excused) in [(200, true), (50, true), (20, false)] {
+        for (one_in, is_tolerated) in [(200, true), (50, true), (20, false)] {
             let mut loss = RandomLoss::new();
-            let excused = (0..100).filter(|_| {
+            let tolerated = (0..100).filter(|_| {
                 loss.acknowledged(one_in * 1_400, WINDOW, (FAR, FAR));
                 loss.is_random_loss(1_400)
             });
-            assert_eq!(excused.count() == 100, is_excused, "one in {one_in}");
+            assert_eq!(tolerated.count() == 100, is_tolerated, "one in {one_in}");
         }
     }
 
@@ -71,11 +71,11 @@ mod tests {
 
     #[test]
     fn loss_is_not_treated_as_random_while_there_is_queueing_delay() {
-        for (base_ms, now_ms, is_excused) in [(40, 50, true), (40, 51, false), (1, 4, true), (1, 5, false)] {
+        for (base_ms, now_ms, is_tolerated) in [(40, 50, true), (40, 51, false), (1, 4, true), (1, 5, false)] {
             let mut loss = RandomLoss::new();
             let base = Duration::from_millis(base_ms);
             loss.acknowledged(1_400, WINDOW, (Duration::from_millis(now_ms), base));
-            assert_eq!(loss.is_random_loss(1_400), is_excused, "{now_ms} ms after {base_ms} ms");
+            assert_eq!(loss.is_random_loss(1_400), is_tolerated, "{now_ms} ms after {base_ms} ms");
             loss.acknowledged(1_400, WINDOW, (base, base));
             assert!(loss.is_random_loss(1_400), "the queue has drained");
         }

@@ -31,7 +31,7 @@ pub struct FlowCredit {
     flow: u64,
     /// Whether bytes are waiting for the local application to read them.
     is_reader_full: AtomicBool,
-    is_far_reader_slow: AtomicBool,
+    is_remote_reader_slow: AtomicBool,
     state: Mutex<State>,
 }
 
@@ -71,7 +71,7 @@ impl FlowCredit {
             circuit: Arc::clone(circuit),
             flow,
             is_reader_full: AtomicBool::new(false),
-            is_far_reader_slow: AtomicBool::new(false),
+            is_remote_reader_slow: AtomicBool::new(false),
             state: Mutex::new(state),
         }
     }
@@ -82,7 +82,7 @@ impl FlowCredit {
         state.size = state.window.size(&self.conditions(&state.window), carrier);
         self.ask_if_due(state);
         let capacity = state.window.room(state.size);
-        self.set_awaits_path(state, capacity == 0 && !self.is_far_reader_slow.load(Ordering::Relaxed));
+        self.set_awaits_path(state, capacity == 0 && !self.is_remote_reader_slow.load(Ordering::Relaxed));
         capacity as usize
     }
 
@@ -113,7 +113,7 @@ impl FlowCredit {
     pub(crate) fn request_confirmation(&self) -> bool {
         let state = &mut *self.lock();
         self.ask(state);
-        state.window.under_way() > 0 && !self.is_far_reader_slow.load(Ordering::Relaxed)
+        state.window.under_way() > 0 && !self.is_remote_reader_slow.load(Ordering::Relaxed)
     }
 
     pub(crate) fn set_reader_full(&self, is_full: bool) {
@@ -121,7 +121,7 @@ impl FlowCredit {
     }
 
     pub(super) fn receive_slow(&self) {
-        self.is_far_reader_slow.store(true, Ordering::Relaxed);
+        self.is_remote_reader_slow.store(true, Ordering::Relaxed);
         self.set_awaits_path(&mut self.lock(), false);
     }
 
@@ -197,7 +197,7 @@ impl FlowCredit {
             round_trip: Duration::from_micros(self.circuit.round_trip_us.load(Ordering::Relaxed)),
             used_bytes: self.circuit.used_bytes(),
             others_bytes: class_bytes.saturating_sub(window.class_bytes()),
-            is_reader_slow: self.is_far_reader_slow.load(Ordering::Relaxed),
+            is_reader_slow: self.is_remote_reader_slow.load(Ordering::Relaxed),
             is_near: self.circuit.is_near.load(Ordering::Relaxed),
         }
     }

@@ -47,14 +47,14 @@ async fn review_flows(credit: &CircuitCredit, flows: &dyn CreditFlows) {
 }
 
 async fn write_notices(credit: &CircuitCredit, circuit: &Connection, send: &mut SendStream) {
-    let mut told_used = 0;
+    let mut reported_used = 0;
     measure_path(credit, circuit);
     loop {
         credit.has_notices.notified().await;
         let mut notices = mem::take(&mut credit.work().notices);
         let used = credit.account.used_bytes();
-        if used.abs_diff(told_used) >= CREDIT_USAGE_STEP_BYTES {
-            told_used = used;
+        if used.abs_diff(reported_used) >= CREDIT_USAGE_STEP_BYTES {
+            reported_used = used;
             notices.extend(Notice::Used(used).encode());
         }
         if notices.is_empty() {

@@ -209,8 +209,8 @@ fn check(shared: &Shared, quinn: &quinn::Connection, shown: Arc<Identity>) -> Re
     let clock = Arc::clone(&shared.clock);
     let trust = shared.trust.clone();
     let identity = shared.identity.clone();
-    let housekeeper = CertificateMonitor::new(Arc::clone(&link), clock, trust, identity, shown, chain, wall);
+    let monitor = CertificateMonitor::new(Arc::clone(&link), clock, trust, identity, shown, chain, wall);
     tokio::spawn(certificates::send_message(quinn.clone(), CertificateMessage::Accepted));
-    tokio::spawn(housekeeper.run());
+    tokio::spawn(monitor.run());
     Ok(InboundPeer::Peer(Connection::new(link, Arc::clone(&shared.clock))))
 }

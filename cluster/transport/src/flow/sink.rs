@@ -119,16 +119,16 @@ impl Sink {
         let Some(credit) = &self.tether.credit else { return };
         // When the stream must be read to its end, buffered bytes also earn credit. A handover always needs this. The
         // last bytes of a sender that is gone are fetched only while the budget allows it.
-        let wants_rest =
+        let must_drain =
             self.tether.drains() && (self.tether.is_in_handover() || credit.used_bytes() < FLOW_BUDGET_BYTES / 2);
-        let untaken = if wants_rest { 0 } else { self.pending_bytes() as u64 };
+        let unconsumed = if must_drain { 0 } else { self.pending_bytes() as u64 };
         credit.set_reader_full(self.pending.is_some());
-        credit.note_taken(self.accepted.saturating_sub(untaken));
+        credit.note_taken(self.accepted.saturating_sub(unconsumed));
     }
 
     /// Whether to buffer data that the application does not accept. A peer that does not support credit, or ignores it,
     /// is limited by its stream's flow control window.
-    fn may_keep(&self) -> bool {
+    fn may_buffer(&self) -> bool {
         if self.pending_bytes() >= FLOW_PENDING_BYTES_MAX {
             return false;
         }
@@ -166,7 +166,7 @@ impl TcpWrite for Sink {
             && let Poll::Ready(written) = self.write.poll_write(context, slices)
         {
             written.inspect_err(|error| self.note_error(error))?
-        } else if self.may_keep() {
+        } else if self.may_buffer() {
             self.keep(slices)
         } else {
             if let Some(credit) = &self.tether.credit {

@@ -171,12 +171,12 @@ mod tests {
 
     #[test]
     fn flow_in_handover_waits_for_the_peers_response() {
-        for (answer, goes_on) in [(Tether::stop as fn(&Tether), true), (Tether::drain, false)] {
+        for (answer, is_detached) in [(Tether::stop as fn(&Tether), true), (Tether::drain, false)] {
             let tether = Tether::default();
             assert!(tether.name());
             assert_eq!(tether.poll_is_detached(), Poll::Pending);
             answer(&tether);
-            assert_eq!(tether.poll_is_detached(), Poll::Ready(goes_on));
+            assert_eq!(tether.poll_is_detached(), Poll::Ready(is_detached));
         }
     }
 }

@@ -33,7 +33,7 @@ impl QuicCounters for quinn::Connection {
         let stats = self.stats();
         // All frames but ACK, CONNECTION_CLOSE and padding, which quinn does not count.
         let frames = stats.frame_tx;
-        let seldom = u64::from(frames.handshake_done)
+        let infrequent = u64::from(frames.handshake_done)
             + frames.ack_frequency
             + frames.crypto
             + frames.immediate_ack
@@ -52,7 +52,7 @@ impl QuicCounters for quinn::Connection {
             + frames.streams_blocked_bidi
             + frames.streams_blocked_uni;
         FrameCounts {
-            eliciting: seldom + flow + frames.datagram + frames.reset_stream + frames.stop_sending + frames.stream,
+            eliciting: infrequent + flow + frames.datagram + frames.reset_stream + frames.stop_sending + frames.stream,
             pings: frames.ping,
             streams: frames.stream + stats.frame_rx.stream,
         }

@@ -35,13 +35,13 @@ impl Clock for TestClock {
 
 /// A socket that accepts a limited number of sends and records every datagram.
 #[derive(Debug, Default)]
-struct Narrow {
-    room: AtomicU64,
+struct LimitedSocket {
+    sends_left: AtomicU64,
     sends: AtomicU64,
     sent: Mutex<Vec<Vec<u8>>>,
 }
 
-impl Narrow {
+impl LimitedSocket {
     fn sent(&self) -> Vec<Vec<u8>> {
         self.sent.lock().unwrap().clone()
     }
@@ -54,10 +54,10 @@ impl Narrow {
     }
 }
 
-impl UdpSocket for Narrow {
+impl UdpSocket for LimitedSocket {
     fn try_send(&self, transmit: &Transmit<'_>) -> io::Result<()> {
-        let take = |room: u64| room.checked_sub(1);
-        if self.room.fetch_update(Ordering::AcqRel, Ordering::Acquire, take).is_err() {
+        let take = |sends_left: u64| sends_left.checked_sub(1);
+        if self.sends_left.fetch_update(Ordering::AcqRel, Ordering::Acquire, take).is_err() {
             return Err(io::ErrorKind::WouldBlock.into());
         }
         self.sends.fetch_add(1, Ordering::AcqRel);
@@ -67,7 +67,7 @@ impl UdpSocket for Narrow {
     }
 
     fn poll_writable(&self, _: &mut Context<'_>) -> Poll<io::Result<()>> {
-        if self.room.load(Ordering::Acquire) > 0 { Poll::Ready(Ok(())) } else { Poll::Pending }
+        if self.sends_left.load(Ordering::Acquire) > 0 { Poll::Ready(Ok(())) } else { Poll::Pending }
     }
 
     fn poll_receive(
@@ -90,7 +90,7 @@ impl UdpSocket for Narrow {
 
 /// A circuit over one confirmed relay, on a socket that is full after setup.
 struct Bench {
-    narrow: Arc<Narrow>,
+    limited: Arc<LimitedSocket>,
     socket: Arc<NodeSocket>,
     cell: Arc<SocketCircuit>,
     _events: mpsc::Receiver<CircuitEvent>,
@@ -98,12 +98,12 @@ struct Bench {
 
 impl Bench {
     async fn new() -> Self {
-        let narrow = Arc::new(Narrow { room: AtomicU64::new(u64::MAX), ..Narrow::default() });
+        let limited = Arc::new(LimitedSocket { sends_left: AtomicU64::new(u64::MAX), ..LimitedSocket::default() });
         let clock = Arc::new(TestClock(tokio::time::Instant::now()));
-        let (socket, events) = NodeSocket::new(Arc::clone(&narrow) as Arc<dyn UdpSocket>, clock);
+        let (socket, events) = NodeSocket::new(Arc::clone(&limited) as Arc<dyn UdpSocket>, clock);
         let spec = CircuitSpec { key: KEY, me: NodeId(1), packet_bytes: PACKET_BYTES as u32 };
         socket.circuit_add(spec).unwrap();
-        let bench = Self { cell: socket.cell(KEY).unwrap(), narrow, socket, _events: events };
+        let bench = Self { cell: socket.cell(KEY).unwrap(), limited, socket, _events: events };
         bench.channel(RELAY);
         tokio::time::sleep(Duration::from_millis(50)).await;
         bench.echo(RELAY);
@@ -123,7 +123,7 @@ impl Bench {
 
     /// Answers every probe over `relay`.
     fn echo(&self, relay: NodeId) {
-        for packet in self.narrow.sent() {
+        for packet in self.limited.sent() {
             let header = Header::parse(&packet).unwrap();
             if matches!(header.packet_type, PacketType::Probe) && header.token == relay.0 * 10 {
                 self.cell.handle_echo(relay, &packet);
@@ -132,13 +132,13 @@ impl Bench {
     }
 
     fn fill(&self) {
-        self.narrow.room.store(0, Ordering::Release);
-        self.narrow.sent.lock().unwrap().clear();
-        self.narrow.sends.store(0, Ordering::Release);
+        self.limited.sends_left.store(0, Ordering::Release);
+        self.limited.sent.lock().unwrap().clear();
+        self.limited.sends.store(0, Ordering::Release);
     }
 
     fn drain(&self) {
-        self.narrow.room.store(u64::MAX, Ordering::Release);
+        self.limited.sends_left.store(u64::MAX, Ordering::Release);
     }
 
     /// Simulates one run of quinn's driver, which sends these packets ten per transmit and retries rejected ones later.
@@ -180,9 +180,9 @@ async fn datagrams_from_one_driver_run_are_batched() {
     let bench = Bench::new().await;
     bench.drain();
     assert_eq!(bench.drive(0..100), 100);
-    assert_eq!(bench.narrow.numbers(), (0..100).collect::<Vec<_>>());
+    assert_eq!(bench.limited.numbers(), (0..100).collect::<Vec<_>>());
     // With 1,216-byte packets, 50 is the largest multiple of ten that fits in 65,507 bytes.
-    assert_eq!(bench.narrow.sends.load(Ordering::Acquire), 2);
+    assert_eq!(bench.limited.sends.load(Ordering::Acquire), 2);
 }
 
 #[tokio::test(start_paused = true)]
@@ -191,11 +191,11 @@ async fn datagrams_blocked_by_full_socket_are_sent_once_it_is_writable() {
     let refused = bench.drive(0..200);
     assert_eq!(refused, 50, "at most one send is buffered");
     assert_eq!(bench.drive(refused..200), refused, "quinn should block while the socket is full");
-    assert_eq!(bench.narrow.numbers(), []);
+    assert_eq!(bench.limited.numbers(), []);
     bench.drain();
     // No time passes, because batched datagrams are not paced like datagrams that are resent after an outage.
     assert_eq!(bench.drive(refused..200), 200);
-    assert_eq!(bench.narrow.numbers(), (0..200).collect::<Vec<_>>(), "datagrams were lost, duplicated or reordered");
+    assert_eq!(bench.limited.numbers(), (0..200).collect::<Vec<_>>(), "datagrams were lost, duplicated or reordered");
     let status = bench.socket.status(KEY).unwrap();
     assert_eq!((status.counters.sent, status.counters.dropped, status.counters.resent), (200, 0, 0));
 }
@@ -205,10 +205,10 @@ async fn tick_flushes_held_back_datagrams_without_further_sends() {
     let bench = Bench::new().await;
     assert_eq!(bench.drive(0..30), 30);
     tokio::time::sleep(Duration::from_millis(20)).await;
-    assert_eq!(bench.narrow.numbers(), []);
+    assert_eq!(bench.limited.numbers(), []);
     bench.drain();
     tokio::time::sleep(Duration::from_millis(20)).await;
-    assert_eq!(bench.narrow.numbers(), (0..30).collect::<Vec<_>>());
+    assert_eq!(bench.limited.numbers(), (0..30).collect::<Vec<_>>());
 }
 
 #[tokio::test(start_paused = true)]
@@ -225,8 +225,8 @@ async fn held_back_datagrams_use_the_new_relay_when_the_old_one_is_lost() {
     assert_eq!(bench.socket.status(KEY).unwrap().relay, Some(other));
     bench.drain();
     tokio::time::sleep(Duration::from_millis(100)).await;
-    assert_eq!(bench.narrow.numbers(), (0..30).collect::<Vec<_>>());
-    let tokens = bench.narrow.sent().iter().map(|packet| Header::parse(packet).unwrap()).collect::<Vec<_>>();
+    assert_eq!(bench.limited.numbers(), (0..30).collect::<Vec<_>>());
+    let tokens = bench.limited.sent().iter().map(|packet| Header::parse(packet).unwrap()).collect::<Vec<_>>();
     assert!(tokens.iter().filter(|header| circuit::is_data(header)).all(|header| header.token == other.0 * 10));
 }
 
@@ -242,7 +242,7 @@ async fn large_probe_from_earlier_release_is_echoed_at_full_size() {
     probe.resize(HEADER_BYTES + 8_936, 0);
     bench.cell.receive_header(RELAY, &header);
     bench.cell.reply_to_probe(RELAY, &mut probe);
-    let echo = bench.narrow.sent().pop().unwrap();
+    let echo = bench.limited.sent().pop().unwrap();
     let answered = Header::parse(&echo).unwrap();
     assert_eq!((answered.packet_type, answered.flags, echo.len()), (PacketType::Echo, 0, probe.len()));
 }
@@ -274,7 +274,7 @@ impl Entropy for NoEntropy {
 #[tokio::test]
 async fn each_receive_buffer_fits_one_udp_payload() {
     let bench = Bench::new().await;
-    let relay = SwitchSocket::new(Arc::clone(&bench.narrow) as Arc<dyn UdpSocket>);
+    let relay = SwitchSocket::new(Arc::clone(&bench.limited) as Arc<dyn UdpSocket>);
     let payload_bytes = endpoint_config(&NoEntropy, &[0; 32]).get_max_udp_payload_size() as usize;
     for payloads in [bench.socket.max_receive_segments(), relay.max_receive_segments()] {
         assert_eq!(payloads, UDP_PAYLOAD_BYTES_MAX.div_ceil(payload_bytes));

@@ -74,29 +74,31 @@ async fn carry(shared: &Arc<Shared>, splicer: Splicer, channel: ChannelToken, en
     match ends {
         [LaneConnection::Tcp(sender), LaneConnection::Tcp(receiver)] => {
             let [sender, receiver] = [sender, receiver].map(|tcp| {
-                let read = Box::new(MeteredRead { read: tcp.read, meter: Meter::new(shared, channel), lent: None });
+                let read =
+                    Box::new(MeteredRead { read: tcp.read, meter: Meter::new(shared, channel), relay_link: None });
                 TcpStream { read, ..tcp }
             });
             splicer.splice(sender, receiver, vec![LANE_JOINED]).in_bulk().await;
         }
         [LaneConnection::Own(node), LaneConnection::Tcp(mut receiver)] => {
             if announce_joined(&mut *receiver.write).await.is_ok() {
-                lend(shared, channel, receiver, node).await;
+                give_to_node(shared, channel, receiver, node).await;
             }
         }
-        [LaneConnection::Tcp(sender), LaneConnection::Own(node)] => lend(shared, channel, sender, node).await,
+        [LaneConnection::Tcp(sender), LaneConnection::Own(node)] => give_to_node(shared, channel, sender, node).await,
         // Only a faulty peer hands both tokens to this node.
         [LaneConnection::Own(_), LaneConnection::Own(_)] => {}
     }
 }
 
 /// Gives a connection to the relay's own node, and completes when the node has dropped it.
-async fn lend(shared: &Arc<Shared>, channel: ChannelToken, tcp: TcpStream, node: oneshot::Sender<TcpStream>) {
-    let (lender, lent) = mpsc::channel(1);
-    let read = Box::new(MeteredRead { read: tcp.read, meter: Meter::new(shared, channel), lent: Some(lent) });
+async fn give_to_node(shared: &Arc<Shared>, channel: ChannelToken, tcp: TcpStream, node: oneshot::Sender<TcpStream>) {
+    let (relay_alive, relay_link) = mpsc::channel(1);
+    let read =
+        Box::new(MeteredRead { read: tcp.read, meter: Meter::new(shared, channel), relay_link: Some(relay_link) });
     let write = Box::new(MeteredWrite { write: tcp.write, meter: Meter::new(shared, channel) });
     if node.send(TcpStream { peer: tcp.peer, read, write }).is_ok() {
-        lender.closed().await;
+        relay_alive.closed().await;
     }
 }
 
@@ -138,7 +140,7 @@ struct MeteredRead {
     meter: Meter,
     /// Set while the relay's own node is the reader. The channel closes when the relay ends the lane, and tells the
     /// relay when this reader is dropped.
-    lent: Option<mpsc::Receiver<Infallible>>,
+    relay_link: Option<mpsc::Receiver<Infallible>>,
 }
 
 impl MeteredRead {
@@ -153,8 +155,8 @@ impl MeteredRead {
 
 impl TcpRead for MeteredRead {
     fn poll_readable(&mut self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        if let Some(lent) = &mut self.lent
-            && lent.poll_recv(context).is_ready()
+        if let Some(relay_link) = &mut self.relay_link
+            && relay_link.poll_recv(context).is_ready()
         {
             return Poll::Ready(Err(io::ErrorKind::ConnectionAborted.into()));
         }

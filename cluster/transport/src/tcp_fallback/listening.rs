@@ -188,9 +188,9 @@ impl Shared {
         let own = streams.open.values().filter(|stream| stream.host == host).count();
         let host_is_full = own >= TCP_STREAMS_PER_HOST_MAX;
         if streams.open.len() >= TCP_STREAMS_MAX || host_is_full {
-            let is_stranger =
+            let is_evictable =
                 |(_, stream): &(&u64, &Stream)| stream.member.is_none() && (!host_is_full || stream.host == host);
-            let number = *streams.open.iter().find(is_stranger)?.0;
+            let number = *streams.open.iter().find(is_evictable)?.0;
             streams.open.remove(&number)?.evicted.notify_one();
         }
         streams.last += 1;

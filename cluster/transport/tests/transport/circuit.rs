@@ -422,9 +422,9 @@ async fn relay_cannot_forge_the_peers_probe_responses() {
 }
 
 /// Counters that call back into the socket, like a sending connection that holds its own lock and takes the circuit's.
-struct AsksBack(std::sync::Weak<NodeSocket>, CircuitKey, std::sync::Arc<std::sync::atomic::AtomicUsize>);
+struct ReentrantCounters(std::sync::Weak<NodeSocket>, CircuitKey, std::sync::Arc<std::sync::atomic::AtomicUsize>);
 
-impl AsksBack {
+impl ReentrantCounters {
     fn ask(&self) {
         let socket = self.0.upgrade().expect("the socket outlives the test");
         assert!(socket.status(self.1).is_ok());
@@ -432,7 +432,7 @@ impl AsksBack {
     }
 }
 
-impl QuicCounters for AsksBack {
+impl QuicCounters for ReentrantCounters {
     fn round_trip(&self) -> Duration {
         self.ask();
         Duration::from_millis(1)
@@ -464,7 +464,7 @@ fn connection_is_queried_without_holding_the_circuit_lock() {
             let spec = CircuitSpec { key, me: NodeId(1), packet_bytes: 1_436 };
             let destination = socket.circuit_add(spec).expect("the socket should have capacity");
             let asked = std::sync::Arc::new(std::sync::atomic::AtomicUsize::new(0));
-            let stats = AsksBack(std::sync::Arc::downgrade(&socket), key, std::sync::Arc::clone(&asked));
+            let stats = ReentrantCounters(std::sync::Arc::downgrade(&socket), key, std::sync::Arc::clone(&asked));
             socket.circuit_connected(key, std::sync::Arc::new(stats), &[7; 32]).expect("the workload exists");
             for _ in 0..10 {
                 let transmit = quinn::udp::Transmit {

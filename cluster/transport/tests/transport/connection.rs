@@ -345,7 +345,7 @@ fn relay_restart_is_detected_immediately() {
 }
 
 /// A transport that sends few packets, so that virtual days pass quickly.
-fn drowsy() -> Arc<TransportConfig> {
+fn low_traffic_config() -> Arc<TransportConfig> {
     let mut config = TransportConfig::default();
     config
         .max_idle_timeout(Some(VarInt::from_u32(1_800_000).into()))
@@ -357,12 +357,12 @@ fn drowsy() -> Arc<TransportConfig> {
 const HOUR: Duration = Duration::from_hours(1);
 
 /// A relay whose certificate is valid for 192 h, and a node whose certificate is valid for 96 h.
-async fn drowsy_pair(seed: u64) -> Pair {
+async fn low_traffic_pair(seed: u64) -> Pair {
     let world = World::new(seed);
     let mine = world.identity(1, &[Role::Relay], CERTIFICATE_LIFETIME * 2);
-    let relay = world.node_with(1, mine, &[Protocol::Relay], drowsy());
-    let node = world.node_with(2, world.identity(2, &[Role::Node], 96 * HOUR), &[Protocol::Flow], drowsy());
-    let dialled = node.endpoint.connect(relay.address, Protocol::Relay, RELAY, drowsy()).await.unwrap();
+    let relay = world.node_with(1, mine, &[Protocol::Relay], low_traffic_config());
+    let node = world.node_with(2, world.identity(2, &[Role::Node], 96 * HOUR), &[Protocol::Flow], low_traffic_config());
+    let dialled = node.endpoint.connect(relay.address, Protocol::Relay, RELAY, low_traffic_config()).await.unwrap();
     let taken = accept(&relay).await;
     Pair { world, relay, node, dialled, taken }
 }
@@ -371,7 +371,7 @@ async fn drowsy_pair(seed: u64) -> Pair {
 #[test]
 fn renewed_certificates_keep_a_connection_open() {
     paused(|| async {
-        let pair = drowsy_pair(13).await;
+        let pair = low_traffic_pair(13).await;
         for _ in 0..2 {
             tokio::time::sleep(90 * HOUR).await;
             pair.node.identity.replace(pair.world.identity(2, &[Role::Node], 96 * HOUR));
@@ -394,7 +394,7 @@ fn renewed_certificates_keep_a_connection_open() {
 #[test]
 fn connection_closes_when_certificate_expires_without_renewal() {
     paused(|| async {
-        let pair = drowsy_pair(14).await;
+        let pair = low_traffic_pair(14).await;
         tokio::time::sleep(95 * HOUR + Duration::from_secs(3_595)).await;
         assert_eq!(pair.taken.close_reason(), None);
         tokio::time::sleep(Duration::from_secs(6)).await;
@@ -407,7 +407,7 @@ fn connection_closes_when_certificate_expires_without_renewal() {
 #[test]
 fn wall_clock_jump_does_not_close_connections() {
     paused(|| async {
-        let pair = drowsy_pair(15).await;
+        let pair = low_traffic_pair(15).await;
         pair.world.clock.jump(97 * 3_600_000);
         pair.relay.trust.replace(pair.world.anchors());
         tokio::time::sleep(HOUR).await;
@@ -418,7 +418,7 @@ fn wall_clock_jump_does_not_close_connections() {
 #[test]
 fn untrusted_renewal_is_accepted_once_its_authority_is_known() {
     paused(|| async {
-        let pair = drowsy_pair(16).await;
+        let pair = low_traffic_pair(16).await;
         // The certificate comes from another authority of the cluster, which the relay learns about later.
         let next = World::named("prod", 99, pair.world.fabric.clone());
         pair.node.identity.replace(next.identity(2, &[Role::Node], 192 * HOUR));
@@ -435,7 +435,7 @@ fn untrusted_renewal_is_accepted_once_its_authority_is_known() {
 #[test]
 fn a_renewal_for_another_node_closes_the_connection() {
     paused(|| async {
-        let pair = drowsy_pair(17).await;
+        let pair = low_traffic_pair(17).await;
         pair.node.identity.replace(pair.world.identity(3, &[Role::Node], 96 * HOUR));
         let closed = pair.dialled.closed().await;
         assert_eq!(closed.code, "SIGNER_UNKNOWN", "{closed}");

@@ -302,17 +302,17 @@ async fn early_data_is_resent_in_full_after_failed_attempt() {
         let run = tokio::time::timeout(Duration::from_micros(100), ahead.run(&mut tcp, &mut send, &counters));
         assert!(run.await.is_err());
         let pumping = tokio::spawn(pump_after(tcp, send, recv, ahead.unsent(), Arc::clone(&counters), None));
-        let mut came = Vec::new();
-        while came.len() < length + 1 {
+        let mut received = Vec::new();
+        while received.len() < length + 1 {
             let (_, mut recv) = circuit.connections[1].accept_bi().await.unwrap();
-            came.clear();
+            received.clear();
             let mut buffer = vec![0; 64 << 10];
-            while came.len() < length + 1 {
+            while received.len() < length + 1 {
                 let Ok(Some(count)) = recv.read(&mut buffer).await else { break };
-                came.extend_from_slice(&buffer[..count]);
+                received.extend_from_slice(&buffer[..count]);
             }
         }
-        assert!(came[0] == b'!' && came[1..] == pattern(3, length)[..]);
+        assert!(received[0] == b'!' && received[1..] == pattern(3, length)[..]);
         assert_eq!(counters.sent_bytes(), length as u64, "resent bytes should be counted once");
         drop(writing.await.unwrap());
         pumping.abort();

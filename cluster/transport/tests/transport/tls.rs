@@ -234,9 +234,9 @@ mod bare {
     use super::{Arc, Node, World};
 
     #[derive(Debug)]
-    struct Anybody;
+    struct AcceptAnyCertificate;
 
-    impl ServerCertVerifier for Anybody {
+    impl ServerCertVerifier for AcceptAnyCertificate {
         fn verify_server_cert(
             &self,
             _: &CertificateDer<'_>,
@@ -277,7 +277,7 @@ mod bare {
             .with_protocol_versions(&[&rustls::version::TLS13])
             .unwrap()
             .dangerous()
-            .with_custom_certificate_verifier(Arc::new(Anybody))
+            .with_custom_certificate_verifier(Arc::new(AcceptAnyCertificate))
             .with_no_client_auth();
         tls.alpn_protocols = vec![alpn.to_vec()];
         quinn::ClientConfig::new(Arc::new(quinn::crypto::rustls::QuicClientConfig::try_from(tls).unwrap()))

@@ -155,8 +155,8 @@ fn rejects_foreign_chains() {
     let leaf = sign(&params, &SubjectKey(key(70).public()), world.issuer.certificate(), &world.issuer_key);
     let chain = [leaf, world.issuer.certificate().to_vec()];
     assert_eq!(code(&anchors, &chain), "CERTIFICATE_FOREIGN");
-    let second_opinion = verify_path_to(world.authority.certificate(), &chain[0], &chain[1], WALL);
-    assert_eq!(second_opinion, Err(webpki::Error::NameConstraintViolation));
+    let webpki_result = verify_path_to(world.authority.certificate(), &chain[0], &chain[1], WALL);
+    assert_eq!(webpki_result, Err(webpki::Error::NameConstraintViolation));
     // No authority is trusted at all.
     let none = Anchors { authorities: vec![vec![1, 2, 3]], ..anchors };
     assert_eq!(code(&none, &world.issue(7, &[Role::Node])), "CERTIFICATE_FOREIGN");

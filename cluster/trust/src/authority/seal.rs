@@ -81,8 +81,8 @@ impl Authority {
         };
         let authority = Self::assemble(SigningKey::from_seed(*seed), certificate.to_vec())
             .map_err(|_| damaged("its key does not match its certificate"))?;
-        let told = (authority.cluster.as_str(), authority.fingerprint().to_string());
-        if told != (header.cluster.as_str(), header.fingerprint) {
+        let actual = (authority.cluster.as_str(), authority.fingerprint().to_string());
+        if actual != (header.cluster.as_str(), header.fingerprint) {
             return Err(damaged("its header belongs to a different authority"));
         }
         Ok(authority)

@@ -71,7 +71,7 @@ pub(super) struct Inner {
     pub(super) choice: String,
     pub(super) round_trip: Option<Duration>,
     main: Option<Outgoing>,
-    double: Option<Outgoing>,
+    duplicate: Option<Outgoing>,
     hold: MonotonicTime,
     pumped: MonotonicTime,
     checks: RateLimit,
@@ -101,7 +101,7 @@ impl Inner {
             choice: String::new(),
             round_trip: None,
             main: None,
-            double: None,
+            duplicate: None,
             hold: MonotonicTime::ZERO,
             pumped: MonotonicTime::ZERO,
             checks: RateLimit::default(),
@@ -141,7 +141,7 @@ impl Inner {
 
     fn rewrite_paths(&mut self) {
         self.main = self.outgoing(self.circuit.path());
-        self.double = self.circuit.duplicate_path().and_then(|path| self.outgoing(path));
+        self.duplicate = self.circuit.duplicate_path().and_then(|path| self.outgoing(path));
     }
 
     fn outgoing(&self, path: Path) -> Option<Outgoing> {
@@ -231,11 +231,11 @@ impl Inner {
             return;
         }
         let (waiting, _) = self.resend_buffer.pending();
-        let beats = now.duration_since(self.pumped).as_millis().clamp(1, 5) as usize;
+        let elapsed_ms = now.duration_since(self.pumped).as_millis().clamp(1, 5) as usize;
         self.pumped = now;
         let round_trip = self.round_trip.unwrap_or(CIRCUIT_ROUND_TRIP_UNKNOWN);
         let spread = waiting / (round_trip.as_millis() as usize).max(1);
-        let mut budget = RESEND_DATAGRAMS_PER_MS.max(spread) * beats;
+        let mut budget = RESEND_DATAGRAMS_PER_MS.max(spread) * elapsed_ms;
         let acknowledged = self.feedback.largest_acknowledged();
         while budget > 0
             && let Some(entry) = self.resend_buffer.next_pending(acknowledged)
@@ -347,9 +347,9 @@ impl Inner {
         let datagrams = entry.datagrams();
         self.counters.sent += datagrams as u64;
         self.counters.sent_bytes += (entry.data.len() - datagrams * HEADER_BYTES) as u64;
-        if let Some(double) = self.double {
-            entry.set_header(&double.header);
-            if transmit(&self.common, double.address, &entry).is_ok() {
+        if let Some(duplicate) = self.duplicate {
+            entry.set_header(&duplicate.header);
+            if transmit(&self.common, duplicate.address, &entry).is_ok() {
                 self.counters.duplicated += datagrams as u64;
             }
         }
