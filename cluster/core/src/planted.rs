@@ -1,8 +1,8 @@
-//! Planted defects, with which tests prove that their checks find a fault. Each has a switch per thread, since one
-//! thread is one simulated world.
+//! Planted defects (injected faults), which tests use to prove that their checks detect a fault. Each defect has a
+//! per-thread switch, because each simulation runs on its own thread.
 //!
-//! The profile decides whether a build has them. A feature cannot: the program and the tests would need different ones,
-//! and so would compile every crate twice.
+//! The build profile decides whether a build includes them. With a Cargo feature, the binary and the tests would need
+//! different feature sets, so every crate would be compiled twice.
 
 use std::{cell::Cell, thread::LocalKey};
 

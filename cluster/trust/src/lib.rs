@@ -1,4 +1,4 @@
-//! Keys, certificates, signatures and tokens, with which a node proves its identity and verifies what others send.
+//! The keys, certificates, signatures and tokens that a node uses to prove its identity and verify what others send.
 //!
 //! Only this crate may create a `Verified<T>`, so a behavior that receives one knows that the value was verified. Start
 //! with [`authority`], [`issuer`] and [`anchors`], which follow a certificate from the cluster's root CA to its

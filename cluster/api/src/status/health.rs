@@ -52,7 +52,7 @@ pub struct ServerHealth {
     pub name: String,
     /// The `host:port` that clients connect to.
     pub address: Option<String>,
-    /// The protocol with which clients start a connection.
+    /// The protocol that clients use to start a connection.
     pub protocol: Protocol,
     /// The node that runs on the server.
     pub node: Option<String>,

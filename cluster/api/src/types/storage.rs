@@ -1,4 +1,4 @@
-//! JSON types for mounts that have not been recorded yet, and for the tasks with which a host prepares them before a
+//! JSON types for mounts that have not been recorded yet, and for the tasks that prepare them on a host before a
 //! workload changes.
 
 use std::{

@@ -81,7 +81,7 @@ pub struct WorkloadSpec {
     /// A command that runs once for each new revision, before any replica is updated.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub before_rollout: Vec<String>,
-    /// Alternative names under which some of those links are known inside the containers, instead of their own names.
+    /// The aliases that some of those links have inside the containers, instead of their own names.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub aliases: BTreeMap<Name, String>,
     /// How the ingress sends requests to its replicas.

@@ -37,7 +37,7 @@ impl Change<'_> {
 #[derive(Debug, Default)]
 struct Backlog {
     changes: VecDeque<Change<'static>>,
-    /// The error with which the disk last rejected a change.
+    /// The error from the last change that the disk rejected.
     cause: Option<StoreError>,
 }
 

@@ -54,7 +54,7 @@ pub struct JoinOptions {
 /// The credential that a joining host proves.
 #[derive(Clone, Debug)]
 pub enum JoinClaim {
-    /// A join token, with which a new host becomes a node.
+    /// A join token, which enrolls a new host as a node.
     Token {
         /// The token's secret.
         secret: JoinSecret,
