@@ -96,18 +96,18 @@ struct LeaveRecord {
 }
 
 /// Opens the data directory and sets up the host's clock, entropy and network. Must be called within a tokio runtime.
-/// `carriage` is the I/O runtime, which runs sockets and flows.
+/// `io_runtime` is the I/O runtime, which runs sockets and flows.
 ///
 /// # Errors
 /// Fails if the directory is locked, readable by others or corrupt, if its node has left, or on a system error.
-pub fn open(config: &Config, carriage: &Handle) -> Result<OpenedNode, Failure> {
+pub fn open(config: &Config, io_runtime: &Handle) -> Result<OpenedNode, Failure> {
     let directory = Arc::new(DataDirectory::open(&config.node.data)?);
     let databases = Databases::open(&*directory, WriteMode::Thread).map_err(|error| open_failure(&error, config))?;
     reject_if_left(&databases, config)?;
     // The clock's task runs on the runtime of the flows, because they have more timers than actors do.
-    let there = carriage.enter();
+    let runtime_guard = io_runtime.enter();
     let clock: Arc<dyn Clock> = Arc::new(BootClock::start().map_err(no_clock)?);
-    drop(there);
+    drop(runtime_guard);
     let (replica_runner, engine) = runner::open(config, Arc::clone(&clock))?;
     let ports = Ports {
         clock,
@@ -118,10 +118,10 @@ pub fn open(config: &Config, carriage: &Handle) -> Result<OpenedNode, Failure> {
         server_probes: Arc::new(SystemServerProbes::new(config.listen.outbound.ip())),
         alert_sender: Arc::new(SystemAlertSender::new(&config.alert)?),
         replica_runner: Some(replica_runner),
-        handover: Arc::new(SystemHandover::new(carriage.clone())),
+        handover: Arc::new(SystemHandover::new(io_runtime.clone())),
         releases: Some(Arc::new(releases(config)?)),
         acme: Some(Arc::new(SystemAcme)),
-        io_runtime: carriage.clone(),
+        io_runtime: io_runtime.clone(),
         boot_id: boot_id()?,
     };
     let settings = NodeSettings {
@@ -266,11 +266,11 @@ pub fn mark_left(databases: &Databases) -> Result<(), Failure> {
 /// # Errors
 /// Returns the reason why the node failed to start or stopped on its own.
 pub fn run(loaded: &Loaded) -> Result<(), Failure> {
-    let result = Runtimes::start()?.run(|carriage| async move {
+    let result = Runtimes::start()?.run(|io_runtime| async move {
         // Install signal handlers first: opening a large store takes seconds, and SIGTERM would kill the process.
         let orders = Orders::new()?;
         let started = Started::new(loaded);
-        let result = match open(&loaded.config, &carriage) {
+        let result = match open(&loaded.config, &io_runtime) {
             Ok(opened) => run_until_stopped(&loaded.config, opened, orders, &started).await,
             Err(failure) => Err(failure),
         };

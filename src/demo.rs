@@ -140,12 +140,12 @@ pub fn run(options: &Options, progress: &ProgressOutput) -> Result<Output, Failu
 }
 
 async fn until_signal(fleet: &mut Fleet, options: &Options, progress: &ProgressOutput) -> Result<Output, Failure> {
-    let asked_to_end = lifetime::signals()?;
-    tokio::pin!(asked_to_end);
+    let shutdown_signal = lifetime::signals()?;
+    tokio::pin!(shutdown_signal);
     let (listener, port) = listen_as_target().await?;
     let shown = tokio::select! {
         biased;
-        name = &mut asked_to_end => return Err(lifetime::interrupted(name)),
+        name = &mut shutdown_signal => return Err(lifetime::interrupted(name)),
         shown = Box::pin(show_all(fleet, options, progress, &listener, port)) => shown?,
     };
     let data = json(&shown.report, &shown.observations, fleet, options);
@@ -159,7 +159,7 @@ async fn until_signal(fleet: &mut Fleet, options: &Options, progress: &ProgressO
     interactive::suggest(fleet, progress).await;
     tokio::select! {
         biased;
-        _ = &mut asked_to_end => {}
+        _ = &mut shutdown_signal => {}
         ended = interactive::stay(fleet, progress, &listener, options.flows) => ended?,
     }
     if shown.report.takeover.is_some() {

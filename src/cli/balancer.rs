@@ -265,10 +265,10 @@ fn text(status: &BalancerStatus, style: Style) -> String {
     for port in &status.ports {
         let totals = port.totals;
         let word = port.port.as_str();
-        let shut =
+        let failure_note =
             port.failure.as_ref().map(|why| style.bad(format_args!(" · not listening: {why}"))).unwrap_or_default();
         lines.push(format!(
-            "  {word}  {} · {} forwarded, {} rejected{shut}",
+            "  {word}  {} · {} forwarded, {} rejected{failure_note}",
             port.address, totals.passed, totals.refused
         ));
     }

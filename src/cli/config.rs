@@ -79,17 +79,17 @@ fn check(loaded: &Loaded) -> Output {
     let count =
         |predicate: fn(&Origin) -> bool| loaded.settings.iter().filter(|setting| predicate(&setting.origin)).count();
     let from_file = count(|origin| matches!(origin, Origin::Set(Location::File { .. })));
-    let from_above = count(|origin| matches!(origin, Origin::Set(Location::Environment(_) | Location::Flag(_))));
-    let by_default = loaded.settings.len() - from_file - from_above;
+    let overridden = count(|origin| matches!(origin, Origin::Set(Location::Environment(_) | Location::Flag(_))));
+    let by_default = loaded.settings.len() - from_file - overridden;
     let file = loaded.file.as_ref().map(|path| path.display().to_string());
     let name = file.clone().unwrap_or_else(|| "no configuration file".to_owned());
     let keys = postroad_host::output::format::plural(from_file as u64, "key");
     let found = success_summary(&loaded.warnings);
     let human = format!(
-        "{name}: {found}; {keys} set in the file, {from_above} by the environment or flags, {by_default} left at the \
+        "{name}: {found}; {keys} set in the file, {overridden} by the environment or flags, {by_default} left at the \
          default"
     );
-    let data = json!({ "file": file, "from_file": from_file, "from_above": from_above, "by_default": by_default });
+    let data = json!({ "file": file, "from_file": from_file, "from_above": overridden, "by_default": by_default });
     Output::new(data, human).warn(loaded.warnings.clone())
 }
 

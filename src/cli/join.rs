@@ -90,15 +90,16 @@ impl Command {
         if let Some(plan) = plan {
             logging::start_in(&config.log, None)?;
             owner::run_as(&config.node.data)?;
-            let (kept, _) = context.block_on(async { self.enrol(&config, invitation, &Handle::current()).await })?;
-            tracing::info!(cluster = %kept.cluster, node = %kept.name, id = %kept.node, "joined");
+            let (identity, _) =
+                context.block_on(async { self.enrol(&config, invitation, &Handle::current()).await })?;
+            tracing::info!(cluster = %identity.cluster, node = %identity.name, id = %identity.node, "joined");
             if let Some(start) = advice.start_service() {
                 tracing::info!(
                     "the node is running in the foreground. To run it as a service, press Ctrl-C and run: {start}"
                 );
             }
             let advertised = self.advertise.iter().map(|address| (ADVERTISED_VARIABLE.to_owned(), address.clone()));
-            let awaited = kept
+            let awaited = identity
                 .roles
                 .contains(&Role::Relay)
                 .then(|| (boot::first_connection::VARIABLE.to_owned(), "1".to_owned()));
@@ -106,8 +107,8 @@ impl Command {
             return plan.supervise(Some(config.node.data)).map(|never| match never {});
         }
         let _owner = owner::act_as(&config.node.data)?;
-        let (kept, _) = context.block_on(async { self.enrol(&config, invitation, &Handle::current()).await })?;
-        Ok(output(&advice, &kept))
+        let (identity, _) = context.block_on(async { self.enrol(&config, invitation, &Handle::current()).await })?;
+        Ok(output(&advice, &identity))
     }
 
     fn secret(&self) -> Result<JoinSecret, Failure> {
@@ -127,12 +128,12 @@ impl Command {
         &self,
         config: &Config,
         invitation: setup::Invitation,
-        carriage: &Handle,
+        io_runtime: &Handle,
     ) -> Result<(NodeIdentity, boot::OpenedNode), Failure> {
         if let Some(advertised) = self.advertise.as_ref().or(config.relay.advertised.as_ref()) {
             boot::check_advertised(config, advertised)?;
         }
-        let mut opened = boot::open(config, carriage)?;
+        let mut opened = boot::open(config, io_runtime)?;
         if self.advertise.is_some() {
             opened.settings.advertised.clone_from(&self.advertise);
         }
@@ -151,13 +152,13 @@ fn node_arguments(global: &Global) -> Vec<OsString> {
     arguments
 }
 
-fn output(advice: &Advice, kept: &NodeIdentity) -> Output {
-    let roles = kept.roles.iter().map(|role| role.as_str()).collect::<Vec<_>>().join(", ");
-    let cluster = &kept.cluster;
-    let name = &kept.name;
-    let node = kept.node;
+fn output(advice: &Advice, identity: &NodeIdentity) -> Output {
+    let roles = identity.roles.iter().map(|role| role.as_str()).collect::<Vec<_>>().join(", ");
+    let cluster = &identity.cluster;
+    let name = &identity.name;
+    let node = identity.node;
     let human =
-        format!("joined {cluster} as {name} ({node}: {roles})\n\nNext:\n{}", lost_host::next_steps(advice, kept));
-    let data = json!({ "cluster": cluster, "node": name, "id": node, "roles": kept.roles });
+        format!("joined {cluster} as {name} ({node}: {roles})\n\nNext:\n{}", lost_host::next_steps(advice, identity));
+    let data = json!({ "cluster": cluster, "node": name, "id": node, "roles": identity.roles });
     Output::new(data, human)
 }

@@ -140,15 +140,15 @@ pub(super) fn run(
     let special = WITH_ARGUMENT.iter().find(|(name, id, _)| *name == command && is_typed(id));
     // A test checks that `COMMANDS` lists every command. An unlisted one would be treated as `HostOnly`.
     let reach = special.map(|(.., reach)| *reach).or_else(|| of(&command)).unwrap_or(HostOnly);
-    let is_door = command == "connect";
+    let is_connect = command == "connect";
     let context = context.with_route_options(RouteOptions {
-        context: if is_door { Some(THIS_HOST.to_owned()) } else { leaf.get_one::<String>("context").cloned() },
+        context: if is_connect { Some(THIS_HOST.to_owned()) } else { leaf.get_one::<String>("context").cloned() },
         has_local_flag: is_typed("data") || is_typed("config"),
         host: (command == "control promote").then(|| leaf.get_one::<String>("name").cloned()).flatten(),
     });
-    let is_visit =
-        is_door || reach == Host && is_typed("context") && context.route_options.context.as_deref() == Some(THIS_HOST);
-    if is_visit && !context.route_options.has_local_flag && context.global.node.is_none() {
+    let targets_this_host = is_connect
+        || reach == Host && is_typed("context") && context.route_options.context.as_deref() == Some(THIS_HOST);
+    if targets_this_host && !context.route_options.has_local_flag && context.global.node.is_none() {
         on_host::become_root(line)?;
     }
     if reach == Here {

@@ -181,9 +181,10 @@ impl Remote {
         let mut untried: VecDeque<usize> = (first..self.targets.len()).chain(0..first).collect();
         // Targets that were abandoned because another host was faster. They get their full timeout if no other
         // responds.
-        let mut overtaken: VecDeque<usize> = VecDeque::new();
+        let mut slower_hosts: VecDeque<usize> = VecDeque::new();
         loop {
-            let next = if untried.is_empty() && best.is_none() { overtaken.pop_front() } else { untried.pop_front() };
+            let next =
+                if untried.is_empty() && best.is_none() { slower_hosts.pop_front() } else { untried.pop_front() };
             let Some(index) = next else { break };
             if search_began.is_some_and(|began| began.elapsed() >= SEARCH_MAX) {
                 break;
@@ -192,13 +193,13 @@ impl Remote {
             self.deprioritize(index);
             let target = &self.targets[index];
             let later: Vec<usize> = untried.iter().copied().collect();
-            let sends_scouts = !later.is_empty() && target.has_jump_host();
+            let should_probe = !later.is_empty() && target.has_jump_host();
             let dialled = tokio::select! {
                 biased;
                 dialled = dial(target, self.words, index) => dialled,
-                faster = scouts::first_to_respond(&self.targets, &later), if sends_scouts => {
+                faster = scouts::first_to_respond(&self.targets, &later), if should_probe => {
                     self.skip(index, &format!("{target} was slower to respond than {}", self.targets[faster]));
-                    overtaken.push_back(index);
+                    slower_hosts.push_back(index);
                     untried.retain(|other| *other != faster);
                     untried.push_front(faster);
                     continue;
@@ -210,12 +211,12 @@ impl Remote {
                     return Ok((stream, login));
                 }
                 Ok((stream, login)) => {
-                    let lack = if login.leader_contact() == Contact::Silent {
+                    let shortcoming = if login.leader_contact() == Contact::Silent {
                         "is not responding"
                     } else {
                         "cannot reach the leader"
                     };
-                    self.skip(index, &format!("the node on {} {lack}", self.targets[index]));
+                    self.skip(index, &format!("the node on {} {shortcoming}", self.targets[index]));
                     search_began.get_or_insert_with(Instant::now);
                     if best.as_ref().is_none_or(|(_, other)| login.leader_contact() < other.leader_contact()) {
                         best = Some((stream, login));
@@ -380,9 +381,9 @@ async fn log_in(target: &Target, launch: &sudo::Launch, index: usize) -> Result<
     let mut stdout = Vec::new();
     let mut stderr = Vec::new();
     let may_be_slow = io::stderr().is_terminal() || target.has_jump_host();
-    let patience = if may_be_slow { INTERACTIVE_LOGIN_TIMEOUT } else { LOGIN_TIMEOUT };
+    let login_timeout = if may_be_slow { INTERACTIVE_LOGIN_TIMEOUT } else { LOGIN_TIMEOUT };
     let greeted = {
-        let greeted = timeout(patience, greeting(&mut stream, &mut stdout));
+        let greeted = timeout(login_timeout, greeting(&mut stream, &mut stdout));
         tokio::pin!(greeted);
         tokio::select! {
             biased;
@@ -413,7 +414,7 @@ async fn log_in(target: &Target, launch: &sudo::Launch, index: usize) -> Result<
             if sudo::has_failed(&stderr) { Ok(LoginAttempt::SudoFailed(failure)) } else { Err(failure) }
         }
         Err(_) => {
-            let seconds = patience.as_secs();
+            let seconds = login_timeout.as_secs();
             let why = login_message(&stdout, &stderr);
             Err(Failure::unreachable(format!("{target} did not respond within {seconds} s: {why}")).hint(check))
         }

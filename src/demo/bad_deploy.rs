@@ -39,8 +39,8 @@ impl Drop for ClientGuard {
 /// Fails if a command fails or the workload is not rolled back.
 pub(super) async fn show(fleet: &mut Fleet, progress: &ProgressOutput, ingress: u16) -> Result<Value, Failure> {
     let asking = ClientGuard(Arc::new(AtomicBool::new(true)));
-    let goes_on = Arc::clone(&asking.0);
-    let client = spawn_blocking(move || client(ingress, &goes_on));
+    let keep_running = Arc::clone(&asking.0);
+    let client = spawn_blocking(move || client(ingress, &keep_running));
     story::injected_failure(progress, &format!("deploying a version of {SERVICE} that cannot start"));
     let began = Instant::now();
     let broken = format!("{BROKEN}=1");
@@ -67,11 +67,11 @@ pub(super) async fn show(fleet: &mut Fleet, progress: &ProgressOutput, ingress: 
 }
 
 /// Sends requests until told to stop. Returns the longest response time, and the numbers of successes and failures.
-fn client(port: u16, goes_on: &AtomicBool) -> (Duration, u64, u64) {
+fn client(port: u16, keep_running: &AtomicBool) -> (Duration, u64, u64) {
     let mut longest = Duration::ZERO;
     let mut answers = 0;
     let mut lost = 0;
-    while goes_on.load(Ordering::Relaxed) {
+    while keep_running.load(Ordering::Relaxed) {
         let asked = Instant::now();
         *if request_epoch(port).is_some() { &mut answers } else { &mut lost } += 1;
         longest = longest.max(asked.elapsed());

@@ -33,12 +33,12 @@ type Socket = Arc<dyn UdpSocket>;
 pub(crate) struct DelayProxy {
     /// The address at which nodes reach the relay.
     pub(crate) address: SocketAddr,
-    carrier: JoinHandle<()>,
+    forward_task: JoinHandle<()>,
 }
 
 impl Drop for DelayProxy {
     fn drop(&mut self) {
-        self.carrier.abort();
+        self.forward_task.abort();
     }
 }
 
@@ -51,7 +51,7 @@ impl DelayProxy {
         let network = SystemNetwork::default();
         let listener = network.udp_bind((Ipv4Addr::LOCALHOST, 0).into())?;
         let address = listener.local_address()?;
-        Ok(Self { address, carrier: tokio::spawn(forward(network, listener, to, duration)) })
+        Ok(Self { address, forward_task: tokio::spawn(forward(network, listener, to, duration)) })
     }
 }
 

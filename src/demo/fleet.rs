@@ -245,15 +245,15 @@ impl Fleet {
         let until = Instant::now() + limit;
         loop {
             self.check_alive()?;
-            let looked = self.status(name).await;
-            if let Ok(seen) = &looked
+            let status_result = self.status(name).await;
+            if let Ok(seen) = &status_result
                 && wanted(seen)
             {
-                return looked;
+                return status_result;
             }
             if Instant::now() > until {
                 let response =
-                    looked.err().map(|failure| format!("; last error: {}", failure.message)).unwrap_or_default();
+                    status_result.err().map(|failure| format!("; last error: {}", failure.message)).unwrap_or_default();
                 let message = format!("timed out after {} s waiting until {what}{response}", limit.as_secs());
                 return Err(self.with_log(Failure::failed("DEMO_WAITED", message), name));
             }

@@ -46,8 +46,8 @@ pub(super) async fn form_cluster(fleet: &mut Fleet, progress: &ProgressOutput) -
         );
     }
     let ready = relays_and_nodes(fleet, &fingerprint).await?;
-    let newcomers = listed(&[fleet.names(Role::Relay), fleet.names(Role::Node)].concat());
-    story::observed(progress, &format!("{newcomers} join, using the control nodes as seeds"));
+    let joining_nodes = listed(&[fleet.names(Role::Relay), fleet.names(Role::Node)].concat());
+    story::observed(progress, &format!("{joining_nodes} join, using the control nodes as seeds"));
     let plain = fleet.names(Role::Node);
     let exceptions = if plain.is_empty() { String::new() } else { format!(" except {}", listed(&plain)) };
     story::note(progress, &format!("all nodes{exceptions} are relays: {ready} are ready to forward encrypted packets"));
@@ -118,12 +118,12 @@ async fn control_nodes(fleet: &mut Fleet, fingerprint: &str) -> Result<Vec<&'sta
 }
 
 async fn relays_and_nodes(fleet: &mut Fleet, fingerprint: &str) -> Result<usize, Failure> {
-    let newcomers = [fleet.names(Role::Relay), fleet.names(Role::Node)].concat();
+    let joining_nodes = [fleet.names(Role::Relay), fleet.names(Role::Node)].concat();
     let controls = fleet.names(Role::Control);
     let seeds = controls.iter().map(|name| fleet.member(name).map(super::member::Member::address));
     let seeds = seeds.collect::<Result<Vec<_>, _>>()?;
-    join(fleet, &newcomers, &seeds, fingerprint).await?;
-    for name in &newcomers {
+    join(fleet, &joining_nodes, &seeds, fingerprint).await?;
+    for name in &joining_nodes {
         fleet.start(name)?;
     }
     let count = fleet.members().iter().filter(|member| member.port.is_some()).count();

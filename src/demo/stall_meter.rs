@@ -8,10 +8,10 @@ use std::{
 /// The meter of one flow. The receiving task writes it; others may read it.
 #[derive(Debug)]
 pub struct StallMeter {
-    born: Instant,
+    created_at: Instant,
     last_us: AtomicU64,
     window_us: AtomicU64,
-    ever_us: AtomicU64,
+    all_time_us: AtomicU64,
     ended: AtomicBool,
 }
 
@@ -19,10 +19,10 @@ impl StallMeter {
     /// Creates a meter for a flow that starts now. The time until its first byte counts as a pause.
     pub fn new() -> Self {
         Self {
-            born: Instant::now(),
+            created_at: Instant::now(),
             last_us: AtomicU64::new(0),
             window_us: AtomicU64::new(0),
-            ever_us: AtomicU64::new(0),
+            all_time_us: AtomicU64::new(0),
             ended: AtomicBool::new(false),
         }
     }
@@ -50,17 +50,17 @@ impl StallMeter {
 
     /// The longest pause since the flow began.
     pub fn longest_ever(&self) -> Duration {
-        Duration::from_micros(self.longest(&self.ever_us, self.now()))
+        Duration::from_micros(self.longest(&self.all_time_us, self.now()))
     }
 
     fn now(&self) -> u64 {
-        self.born.elapsed().as_micros() as u64
+        self.created_at.elapsed().as_micros() as u64
     }
 
     fn progress_at(&self, now_us: u64) {
         let pause = now_us.saturating_sub(self.last_us.swap(now_us, Ordering::Relaxed));
         self.window_us.fetch_max(pause, Ordering::Relaxed);
-        self.ever_us.fetch_max(pause, Ordering::Relaxed);
+        self.all_time_us.fetch_max(pause, Ordering::Relaxed);
     }
 
     fn longest(&self, ended_us: &AtomicU64, now_us: u64) -> u64 {
@@ -97,7 +97,7 @@ mod tests {
         meter.begin_window();
         meter.progress_at(905);
         assert_eq!(meter.longest(&meter.window_us, 906), 5);
-        assert_eq!(meter.longest(&meter.ever_us, 906), 900);
+        assert_eq!(meter.longest(&meter.all_time_us, 906), 900);
         meter.ended.store(true, Ordering::Relaxed);
         assert_eq!(meter.longest(&meter.window_us, 99_999), 5);
     }

@@ -92,8 +92,8 @@ async fn send(stream: TcpStream, traffic: &Traffic) -> Result<(), Fault> {
     expect_end(&mut read, FLOW).await?;
     let hash = traffic.download.send(&mut write, &traffic.pace).await;
     let hash = hash.map_err(|error| Fault::from_io_error(FLOW, "sending", &error))?;
-    let trailed = write.write_all(&trailer(traffic.download.bytes, hash)).await;
-    trailed.map_err(|error| Fault::from_io_error(FLOW, "sending the hash", &error))?;
+    let trailer_result = write.write_all(&trailer(traffic.download.bytes, hash)).await;
+    trailer_result.map_err(|error| Fault::from_io_error(FLOW, "sending the hash", &error))?;
     write.shutdown().await.map_err(|error| Fault::from_io_error(FLOW, "ending", &error))
 }
 

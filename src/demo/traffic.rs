@@ -315,12 +315,12 @@ fn record_result(traffic: &Traffic, outcome: Result<(), Fault>) {
 
 /// Whether the link returns a byte within `limit`.
 pub async fn probe(listener: SocketAddr, limit: Duration) -> io::Result<()> {
-    let there_and_back = async {
+    let echo_exchange = async {
         let mut stream = TcpStream::connect(listener).await?;
         stream.write_all(&Kind::Probe.hello(0)).await?;
         stream.read_exact(&mut [0; HELLO_BYTES]).await.map(|_| ())
     };
-    timeout(limit, there_and_back).await.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()))
+    timeout(limit, echo_exchange).await.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()))
 }
 
 async fn connect(listener: SocketAddr, flow: &str, kind: Kind, number: u64) -> Result<TcpStream, Fault> {
@@ -404,7 +404,7 @@ async fn chat(listener: SocketAddr, number: usize, traffic: &Traffic) -> Result<
     let meter = &traffic.chats[number];
     let flow = number as u64;
     let (mut read, mut write) = connect(listener, &name, Kind::Chat, flow).await?.into_split();
-    let say = async {
+    let send_messages = async {
         let mut ticks = ticks(CHAT_EVERY);
         let mut sent = 0;
         while !traffic.over.load(Ordering::Relaxed) {
@@ -416,7 +416,7 @@ async fn chat(listener: SocketAddr, number: usize, traffic: &Traffic) -> Result<
         write.shutdown().await.map_err(|error| Fault::from_io_error(&name, "ending", &error))?;
         Ok(sent)
     };
-    let hear = async {
+    let receive_messages = async {
         let mut received = 0;
         while read_message(&mut read, &name, flow, received).await? {
             meter.progress();
@@ -426,7 +426,7 @@ async fn chat(listener: SocketAddr, number: usize, traffic: &Traffic) -> Result<
         meter.end();
         Ok(received)
     };
-    let (sent, heard) = tokio::try_join!(say, hear)?;
+    let (sent, heard) = tokio::try_join!(send_messages, receive_messages)?;
     if sent == heard {
         return Ok(());
     }

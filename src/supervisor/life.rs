@@ -147,7 +147,7 @@ impl Supervisor {
             if let Some(status) = self.exit.or((self.stops > 0 && self.state.worker.is_none()).then_some(0)) {
                 return status;
             }
-            self.keep_deadlines();
+            self.enforce_deadlines();
             if self.stops == 0 {
                 self.advance_reload();
                 self.replace_itself();
@@ -183,7 +183,7 @@ impl Supervisor {
         self.now += clock::counted_time(waited, timeout, was_continued);
     }
 
-    fn keep_deadlines(&mut self) {
+    fn enforce_deadlines(&mut self) {
         let now = self.now;
         if self.start_at.take_if(|at| *at <= now).is_some() {
             self.start_worker(false);
@@ -359,8 +359,8 @@ impl Supervisor {
         let cause = worker.cause(status);
         if self.stops > 0 {
             // A starting worker may not have installed its signal handler yet.
-            let is_cut_short = code.is_none() && matches!(worker.stage, Stage::Checking | Stage::Starting);
-            self.exit = Some(if is_cut_short { 0 } else { exit_status(status) });
+            let was_interrupted = code.is_none() && matches!(worker.stage, Stage::Checking | Stage::Starting);
+            self.exit = Some(if was_interrupted { 0 } else { exit_status(status) });
         } else if self.reload.as_ref().is_some_and(Step::is_trial) {
             self.on_failure(cause);
         } else if worker.stage == Stage::Leaving {

@@ -52,18 +52,19 @@ pub(super) fn too_many_waiting() -> Failure {
     Failure::new(Kind::Unreachable, "TOO_MANY_WAIT", message).hint("Retry without ?wait=, or use another node")
 }
 
-/// Calls `look` after each `change`, until the response no longer matches the `known` tags or the wait times out.
+/// Calls `fetch_response` after each `change`, until the response no longer matches the `known` tags or the wait times
+/// out.
 pub(super) async fn wait_for_change<C: Future<Output = ()>, L: Future<Output = StatusAndBody>>(
     known: &str,
     wait: Duration,
     change: impl Fn() -> C,
-    look: impl Fn() -> L,
+    fetch_response: impl Fn() -> L,
 ) -> StatusAndBody {
     let deadline = Instant::now() + wait;
     loop {
         // Subscribe before reading, so that no change is missed between the two.
         let next = change();
-        let response = look().await;
+        let response = fetch_response().await;
         if !is_known(known, &response) || timeout_at(deadline, next).await.is_err() {
             return response;
         }

@@ -472,12 +472,12 @@ impl ApiState {
         let Some(consensus) = &self.control().consensus else { return };
         let state = consensus.state();
         lock(&self.cache.responses).retain(|node, _| state.nodes.contains_key(node));
-        let mut asking = JoinSet::new();
+        let mut poll_tasks = JoinSet::new();
         let permits = Arc::new(tokio::sync::Semaphore::new(POLLED_NODES_MAX));
         for node in state.nodes.keys().copied().filter(|node| *node != self.context().me) {
             let service = Arc::clone(&service);
             let permits = Arc::clone(&permits);
-            asking.spawn(async move {
+            poll_tasks.spawn(async move {
                 let _permit = permits.acquire_owned().await;
                 let report = fetch_report::<NodeStats>(&service, node, "/api/console/stats".to_owned()).await;
                 (node, report.map(|stats| stats.checked(node)))
@@ -485,7 +485,7 @@ impl ApiState {
         }
         let core = self.me.upgrade();
         let collect = async move {
-            while let Some(Ok((node, mut report))) = asking.join_next().await {
+            while let Some(Ok((node, mut report))) = poll_tasks.join_next().await {
                 let Some(core) = &core else { return };
                 if let Err(reason) = &mut report {
                     NodeNames::new(core.control()).replace_ids(reason, "");

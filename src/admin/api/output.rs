@@ -22,7 +22,7 @@ pub(super) const ROUTES: &[Route] = &[
 ];
 
 /// How many parts of the log one search request reads, which is 2 MiB. The client continues with the next request.
-const SEARCHED_PARTS_MAX: usize = 8;
+const SEARCHED_CHUNKS_MAX: usize = 8;
 
 /// When a search request stops reading further parts. Another node waits one second for the response.
 const SEARCH_TIMEOUT: Duration = Duration::from_millis(200);
@@ -52,7 +52,7 @@ async fn search(
     let is_backward = matches!(place, OutputPlace::Newest | OutputPlace::Before(_));
     let Some(mut found) = read(place).await? else { return Ok(None) };
     keep_matches(&mut found);
-    for _ in 1..SEARCHED_PARTS_MAX {
+    for _ in 1..SEARCHED_CHUNKS_MAX {
         let bytes: usize = found.part.lines.iter().map(|line| line.len() + 1).sum();
         let may_continue = is_backward && bytes < MATCH_BYTES_MAX && started.elapsed() < SEARCH_TIMEOUT;
         let Some(cursor) = found.earlier.clone().filter(|_| may_continue) else { break };

@@ -91,8 +91,8 @@ impl ApiState {
 
     async fn backup(&self, _: &ApiRequest) -> ApiResult {
         let (_, mut warnings) = self.state().await?;
-        let (backup, lacking) = Backup::take(self.control()).await?;
-        warnings.extend(lacking.iter().map(|name| format!("the backup is missing a value of secret {name}")));
+        let (backup, missing_secrets) = Backup::take(self.control()).await?;
+        warnings.extend(missing_secrets.iter().map(|name| format!("the backup is missing a value of secret {name}")));
         let node = self.context();
         tracing::info!(version = %backup.state.version, "backup created");
         let document = backup.to_document(node);
@@ -200,8 +200,8 @@ impl ApiState {
 
     /// Rejects re-enrolling a working node (RP-56), because anyone with the re-enrolment command could take its place.
     async fn check_failed(&self, node: NodeId, name: &Name) -> Result<(), Failure> {
-        let is_heard = self.settled_facts().await.is_none_or(|facts| facts.hears(node));
-        if reenrol::is_needed(name, is_heard, &self.status().await.into_inner().problems) {
+        let is_reachable = self.settled_facts().await.is_none_or(|facts| facts.hears(node));
+        if reenrol::is_needed(name, is_reachable, &self.status().await.into_inner().problems) {
             return Ok(());
         }
         let message =

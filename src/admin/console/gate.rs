@@ -17,14 +17,14 @@ const CLOSE_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// Controls whether the console accepts connections. It starts out open.
 #[derive(Debug, Default)]
-pub(super) struct Gate {
+pub(super) struct AcceptGate {
     is_closed: watch::Sender<bool>,
     accepted_at: Mutex<Option<Instant>>,
     /// Each request in progress holds a read lock.
     requests: RwLock<()>,
 }
 
-impl Gate {
+impl AcceptGate {
     /// Accepts the next connection, but not while the console is paused. This is cancel safe.
     pub(super) async fn accept(&self, listener: &TcpListener) -> io::Result<(TcpStream, SocketAddr)> {
         let mut is_closed = self.is_closed.subscribe();
@@ -70,7 +70,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn closing_gate_waits_for_clients_and_leaves_new_ones_in_backlog() {
-        let gate = Gate::default();
+        let gate = AcceptGate::default();
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let closing = async || {
             let began = Instant::now();

@@ -17,7 +17,7 @@ use tokio::{
 
 use super::{
     actions::{ActionFiles, Role},
-    gate::Gate,
+    gate::AcceptGate,
 };
 
 /// The TLS handshake timeout. It allows a few round trips over a slow connection.
@@ -55,7 +55,7 @@ impl Connected<IncomingStream<'_, TlsListener>> for Peer {
 /// The listening socket.
 pub(super) struct TlsListener {
     listener: TcpListener,
-    gate: Arc<Gate>,
+    gate: Arc<AcceptGate>,
     tls: Option<TlsAcceptor>,
     handshakes: Arc<Semaphore>,
     done: mpsc::Receiver<Accepted>,
@@ -63,17 +63,17 @@ pub(super) struct TlsListener {
 }
 
 impl TlsListener {
-    pub(super) fn new(listener: TcpListener, gate: Arc<Gate>, tls: Option<TlsAcceptor>) -> Self {
+    pub(super) fn new(listener: TcpListener, gate: Arc<AcceptGate>, tls: Option<TlsAcceptor>) -> Self {
         let (ready, done) = mpsc::channel(HANDSHAKES_MAX);
         Self { listener, gate, tls, handshakes: Arc::new(Semaphore::new(HANDSHAKES_MAX)), done, ready }
     }
 
     /// Runs a TLS handshake in its own task, so that a slow handshake does not delay others.
-    fn spawn_handshake(&self, certified: TlsAcceptor, tcp: TcpStream, from: SocketAddr, permit: OwnedSemaphorePermit) {
+    fn spawn_handshake(&self, acceptor: TlsAcceptor, tcp: TcpStream, from: SocketAddr, permit: OwnedSemaphorePermit) {
         let ready = self.ready.clone();
         tokio::spawn(async move {
             let _permit = permit;
-            match timeout(HANDSHAKE_TIMEOUT, certified.accept(tcp)).await {
+            match timeout(HANDSHAKE_TIMEOUT, acceptor.accept(tcp)).await {
                 // The listener may have been closed in the meantime.
                 Ok(Ok(stream)) => drop(ready.send((Box::new(stream), from)).await),
                 Ok(Err(error)) => tracing::debug!(%from, %error, "TLS handshake failed"),
@@ -101,7 +101,7 @@ impl Listener for TlsListener {
             };
             match (accepted, self.tls.clone()) {
                 (Ok((tcp, from)), None) => return (Box::new(tcp), from),
-                (Ok((tcp, from)), Some(certified)) => self.spawn_handshake(certified, tcp, from, permit),
+                (Ok((tcp, from)), Some(acceptor)) => self.spawn_handshake(acceptor, tcp, from, permit),
                 (Err(error), _) => {
                     tracing::warn!(%error, "the console cannot accept a connection");
                     sleep(ACCEPT_PAUSE).await;

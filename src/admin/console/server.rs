@@ -45,7 +45,7 @@ use self::{
 };
 use super::{
     actions::{self, ActionFiles},
-    gate::Gate,
+    gate::AcceptGate,
     listener::{Authenticator, Peer, Requester, TlsListener},
     operate::{catalog::operation_at, runner::Runner},
 };
@@ -75,7 +75,7 @@ pub const ICON: &str = include_str!("icon.svg");
 struct Console {
     source: Source,
     runner: Arc<Runner>,
-    gate: Arc<Gate>,
+    gate: Arc<AcceptGate>,
     followed: Arc<Semaphore>,
     answered: Arc<Semaphore>,
 }
@@ -92,9 +92,9 @@ impl Console {
         }
     }
 
-    async fn serve(self, door: TlsListener) -> std::io::Result<()> {
+    async fn serve(self, tls_listener: TlsListener) -> std::io::Result<()> {
         let app = Router::new().fallback(handle_request).with_state(self);
-        axum::serve(door, app.into_make_service_with_connect_info::<Peer>()).await
+        axum::serve(tls_listener, app.into_make_service_with_connect_info::<Peer>()).await
     }
 }
 
@@ -102,7 +102,7 @@ impl Console {
 #[derive(Debug)]
 pub struct ConsoleServer {
     pub address: SocketAddr,
-    gate: Arc<Gate>,
+    gate: Arc<AcceptGate>,
     server: JoinHandle<()>,
 }
 
@@ -123,7 +123,7 @@ impl ConsoleServer {
     }
 }
 
-/// Serves the console at `address`. It allows actions if `may_act` is set, and uses TLS if `certified` is given.
+/// Serves the console at `address`. It allows actions if `may_act` is set, and uses TLS if `tls_acceptor` is given.
 ///
 /// # Errors
 ///
@@ -131,7 +131,7 @@ impl ConsoleServer {
 #[allow(clippy::unused_async, reason = "its signature is released, and it needs a runtime")]
 pub async fn serve(
     address: SocketAddr,
-    certified: Option<TlsAcceptor>,
+    tls_acceptor: Option<TlsAcceptor>,
     api: ConsoleApi,
     actions: ActionFiles,
     may_act: bool,
@@ -152,10 +152,10 @@ pub async fn serve(
     let node = NodeSide { api, actions, may_act, authenticator, totals: tokio::sync::Mutex::default() };
     let console = Console::new(Source::Node(Arc::new(node)), flags);
     let gate = Arc::clone(&console.gate);
-    let door = TlsListener::new(listener, Arc::clone(&gate), certified);
+    let tls_listener = TlsListener::new(listener, Arc::clone(&gate), tls_acceptor);
     let server = tokio::spawn(async move {
         let _keeping = keeping;
-        if let Err(error) = console.serve(door).await {
+        if let Err(error) = console.serve(tls_listener).await {
             tracing::error!(%error, "console stopped");
         }
     });

@@ -143,8 +143,8 @@ impl Diagnosis {
 
     fn check_fleet(&mut self, overview: &Overview) {
         let check_of = |problem: &Problem| {
-            let is_its = |codes: &[&str]| codes.iter().any(|code| problem.code.starts_with(code));
-            BY_PROBLEMS.iter().find(|(_, codes)| is_its(codes)).map_or("warnings", |(check, _)| check)
+            let matches_problem = |codes: &[&str]| codes.iter().any(|code| problem.code.starts_with(code));
+            BY_PROBLEMS.iter().find(|(_, codes)| matches_problem(codes)).map_or("warnings", |(check, _)| check)
         };
         for check in BY_PROBLEMS.iter().map(|(check, _)| *check).chain(["warnings"]) {
             let problems = || {

@@ -55,12 +55,12 @@ pub struct Lines {
 
 /// Renders `after` as lines, diffed against `before` if that is given.
 pub fn lines(before: Option<&Value>, after: &Value) -> Lines {
-    let mut maker = LineBuilder { made: Lines::default() };
+    let mut builder = LineBuilder { made: Lines::default() };
     match before {
-        Some(before) => maker.compare("", Some(before), Some(after), 0),
-        None => maker.compare("", Some(after), Some(after), 0),
+        Some(before) => builder.compare("", Some(before), Some(after), 0),
+        None => builder.compare("", Some(after), Some(after), 0),
     }
-    maker.made
+    builder.made
 }
 
 struct LineBuilder {

@@ -30,10 +30,10 @@ pub(super) fn is_standard_stream(path: &Path) -> bool {
 
 /// Returns whether the file starts like a backup. This keeps a mistyped name from overwriting a key or a config file.
 pub(super) fn is_encrypted(path: &Path) -> bool {
-    let mut begins = [0; AGE_PREFIXES.len()];
+    let mut file_start = [0; AGE_PREFIXES.len()];
     path.is_file()
-        && File::open(path).and_then(|mut file| file.read_exact(&mut begins)).is_ok()
-        && begins == *AGE_PREFIXES
+        && File::open(path).and_then(|mut file| file.read_exact(&mut file_start)).is_ok()
+        && file_start == *AGE_PREFIXES
 }
 
 /// How a backup is encrypted.

@@ -291,8 +291,8 @@ impl Export<'_> {
             Failure::failed("FILE_UNWRITABLE", format!("could not update the keys in {}", source.path.display()))
                 .hint("Move the file away and run this command again")
         })?;
-        let has_returns = fs::read(&source.path).is_ok_and(|bytes| bytes.contains(&b'\r'));
-        self.changed.push((source.path.clone(), if has_returns { text.replace('\n', "\r\n") } else { text.clone() }));
+        let uses_crlf = fs::read(&source.path).is_ok_and(|bytes| bytes.contains(&b'\r'));
+        self.changed.push((source.path.clone(), if uses_crlf { text.replace('\n', "\r\n") } else { text.clone() }));
         Ok(text)
     }
 }

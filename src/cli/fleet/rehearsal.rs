@@ -60,13 +60,13 @@ pub(super) fn order(mut waiting: Vec<Change>, files: &Files, cluster: &Cluster) 
             continue;
         }
         // If workloads link to each other, one of them has to start without its links.
-        let coming = waiting
+        let not_yet_added = waiting
             .iter()
             .filter(|change| change.action == Action::Add)
             .map(|change| change.name.clone())
             .collect_set();
         let mut halves =
-            waiting.iter().enumerate().filter_map(|(place, change)| Some((place, split(change, &coming)?)));
+            waiting.iter().enumerate().filter_map(|(place, change)| Some((place, split(change, &not_yet_added)?)));
         let Some((place, (first, second))) = halves.find(|(_, (first, _))| model.rehearse(first, files).is_ok()) else {
             return Err(refusals(&mut model, &waiting, files));
         };
@@ -76,12 +76,13 @@ pub(super) fn order(mut waiting: Vec<Change>, files: &Files, cluster: &Cluster) 
     Ok(ordered)
 }
 
-/// Splits a workload change in two: the workload without its links to `coming`, and a second change that adds them.
-fn split(change: &Change, coming: &BTreeSet<String>) -> Option<(Change, Change)> {
+/// Splits a workload change in two: the workload without its links to `not_yet_added`, and a second change that
+/// adds them.
+fn split(change: &Change, not_yet_added: &BTreeSet<String>) -> Option<(Change, Change)> {
     let Operation::Workload(prepared) = &change.operation else { return None };
     let name = &prepared.draft.name;
     let full_spec = &prepared.draft.spec;
-    let is_late = |link: &Name| link != name && coming.contains(link.as_str());
+    let is_late = |link: &Name| link != name && not_yet_added.contains(link.as_str());
     let lines: Vec<String> = full_spec
         .links
         .keys()

@@ -183,8 +183,8 @@ impl HostExchange {
             let keys = FirstKeys::generate(ports, databases).map_err(|error| boot::setup_failure(&error))?;
             let Certificates { authority, issuer } = self.request_certificates(&keys.public())?;
             let certified = Certified { cluster: self.cluster.clone(), authority, issuer };
-            let founded = setup::found(ports, settings, databases, self.name.clone(), keys, certified).await;
-            founded.map_err(|error| boot::setup_failure(&error))
+            let created = setup::found(ports, settings, databases, self.name.clone(), keys, certified).await;
+            created.map_err(|error| boot::setup_failure(&error))
         })?;
         let data = json!({ "cluster": self.cluster, "fingerprint": self.fingerprint });
         Ok(Output::new(data, format!("this host is a node of {}", self.cluster)))

@@ -76,7 +76,7 @@ impl Trial {
     fn measure(
         &self,
         context: &Context,
-        story: &ProgressOutput,
+        progress_output: &ProgressOutput,
         kind: &str,
         words: &str,
         seconds: u32,
@@ -93,13 +93,13 @@ impl Trial {
                 tokio::select! {
                     biased;
                     response = &mut pending => {
-                        story.end_progress();
+                        progress_output.end_progress();
                         return response;
                     }
                     () = tokio::time::sleep(PROGRESS_INTERVAL) => {
                         let gone = started.elapsed().as_secs_f64();
                         let left = (total - gone).max(0.0).ceil();
-                        story.progress(gone / total, &format!("{words}, {left} s left"));
+                        progress_output.progress(gone / total, &format!("{words}, {left} s left"));
                     }
                 }
             }
@@ -133,12 +133,12 @@ fn describe_throughput(throughput: &Throughput) -> String {
 }
 
 fn describe_relay_loss(loss: &RelayLoss) -> String {
-    let went_on = loss.to.as_ref().map_or_else(
+    let failover_text = loss.to.as_ref().map_or_else(
         || "no other relay took over, so the flow waited for this relay to recover".to_owned(),
         |to| format!("then failed over to {to}"),
     );
     format!(
-        "  {} died{}longest stall {}, {went_on}; {} messages, none lost",
+        "  {} died{}longest stall {}, {failover_text}; {} messages, none lost",
         loss.relay,
         " ".repeat(8_usize.saturating_sub(loss.relay.len()).max(2)),
         milliseconds(loss.stall_us),
@@ -148,9 +148,9 @@ fn describe_relay_loss(loss: &RelayLoss) -> String {
 
 /// Charts the round-trip times around the relay failure, on a log2 scale that starts at the shortest time.
 fn chart(loss: &RelayLoss) -> Vec<String> {
-    let beat = loss.interval_us.max(1);
-    let from = loss.loss_at.saturating_sub(CHART_BEFORE_US / beat) as usize;
-    let end = (loss.loss_at + CHART_AFTER_US / beat) as usize;
+    let message_interval_us = loss.interval_us.max(1);
+    let from = loss.loss_at.saturating_sub(CHART_BEFORE_US / message_interval_us) as usize;
+    let end = (loss.loss_at + CHART_AFTER_US / message_interval_us) as usize;
     let shown = loss.round_trips_us.get(from..end.min(loss.round_trips_us.len())).unwrap_or_default();
     if shown.is_empty() {
         return Vec::new();
@@ -160,7 +160,7 @@ fn chart(loss: &RelayLoss) -> Vec<String> {
     let bar = |slowest: u64| BARS[((slowest / min).max(1).ilog2() as usize).min(BARS.len() - 1)];
     let bars: String = shown.chunks(each).map(|chunk| bar(chunk.iter().copied().max().unwrap_or(0))).collect();
     let place = (loss.loss_at as usize - from) / each;
-    let duration = |messages: usize| messages as u64 * beat / 1_000;
+    let duration = |messages: usize| messages as u64 * message_interval_us / 1_000;
     let after = duration(shown.len()).saturating_sub(duration(loss.loss_at as usize - from));
     let mark = format!("{}^ relay died; the graph ends {after} ms later", " ".repeat(place));
     vec![bars, mark]

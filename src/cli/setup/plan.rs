@@ -308,8 +308,8 @@ fn place(
         return taken(message, format!("List each host only once, or add {rename}"));
     }
     let enrolled = roster.node(&name);
-    let takes_place = desired.replaces.contains(&name);
-    if member.is_none() && enrolled.is_some() && !facts.has("token") && !takes_place {
+    let replaces_node = desired.replaces.contains(&name);
+    if member.is_none() && enrolled.is_some() && !facts.has("token") && !replaces_node {
         let cluster = &desired.cluster;
         let hint = format!(
             "Add {rename}. If that node's host is lost, replace it and give up any data that only it has: postroad \
@@ -323,9 +323,9 @@ fn place(
     let role = enrolled.map_or(if *controls < VOTERS { Role::Control } else { Role::Node }, |node| node.role);
     let mut host = empty_host(inspected, name, role);
     if member.is_none() {
-        let founds = plan.roster.is_none() && plan.hosts.is_empty();
-        let joins = if takes_place { Step::Replace } else { Step::Join { resumes: enrolled.is_some() } };
-        host.steps.push(if founds { Step::CreateCluster } else { joins });
+        let creates_cluster = plan.roster.is_none() && plan.hosts.is_empty();
+        let joins = if replaces_node { Step::Replace } else { Step::Join { resumes: enrolled.is_some() } };
+        host.steps.push(if creates_cluster { Step::CreateCluster } else { joins });
         *controls += usize::from(enrolled.is_none() && role == Role::Control);
     }
     if role != Role::Node {

@@ -22,7 +22,7 @@ fn is_packaged(facts: &Facts) -> bool {
     )
 }
 
-pub(super) fn lacking(why: &str) -> String {
+pub(super) fn unavailable_message(why: &str) -> String {
     format!(
         "backups are unavailable, because {why}. You can install restic 0.12.1 or later at any time: \
          https://restic.net"
@@ -31,13 +31,13 @@ pub(super) fn lacking(why: &str) -> String {
 
 pub(super) fn plan(facts: &Facts, may_install: bool) -> Restic {
     if facts.version("restic").is_some_and(|version| version < OLDEST) {
-        Restic::Unavailable(lacking("the installed restic is too old"))
+        Restic::Unavailable(unavailable_message("the installed restic is too old"))
     } else if facts.has("restic") {
         Restic::Present
     } else if may_install && is_packaged(facts) {
         Restic::Install
     } else {
-        Restic::Unavailable(lacking("restic is not installed"))
+        Restic::Unavailable(unavailable_message("restic is not installed"))
     }
 }
 
@@ -47,7 +47,7 @@ mod tests {
 
     #[test]
     fn restic_is_installed_where_it_is_missing_and_the_package_is_new_enough() {
-        let missing = || Restic::Unavailable(lacking("restic is not installed"));
+        let missing = || Restic::Unavailable(unavailable_message("restic is not installed"));
         for (system, has, may_install, expected) in [
             ("debian 12", "", true, Restic::Install),
             ("ubuntu 22.04", "", true, Restic::Install),
@@ -59,7 +59,7 @@ mod tests {
                 "debian 11",
                 "restic restic 0.11.0 compiled",
                 true,
-                Restic::Unavailable(lacking("the installed restic is too old")),
+                Restic::Unavailable(unavailable_message("the installed restic is too old")),
             ),
         ] {
             let lines = format!(";distribution {};{has}", system.replace(' ', ";release "));

@@ -90,7 +90,7 @@ impl PlanExecutor<'_> {
         }
         let failure = self.run_step(host, &Step::Restic).err()?;
         print_progress(&failure.message);
-        Some(format!("{}: {}", host.name, restic::lacking("the package manager could not install restic")))
+        Some(format!("{}: {}", host.name, restic::unavailable_message("the package manager could not install restic")))
     }
 
     pub(super) fn complete(&self) -> Result<(), Failure> {

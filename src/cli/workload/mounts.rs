@@ -179,9 +179,9 @@ pub(super) fn resolve(
     }
     if node.is_some() && too_old.is_none() {
         let notes = described.iter().flat_map(|description| &description.warnings);
-        let needless: Vec<String> =
+        let obsolete_warnings: Vec<String> =
             notes.filter(|note| MULTI_HOST_WARNINGS.contains(&&*note.code)).map(sentence).collect();
-        draft.warnings.retain(|warning| !needless.contains(warning));
+        draft.warnings.retain(|warning| !obsolete_warnings.contains(warning));
     }
 
     let is_open =
@@ -385,13 +385,13 @@ impl Provider<'_> {
         };
         if existed {
             let is_own = self.made.iter().any(|made| Path::new(&mount.source).starts_with(made));
-            let is_news = new.wanted.state == SourceState::Open && mount.kind == MountKind::Data && !is_own;
+            let should_report = new.wanted.state == SourceState::Open && mount.kind == MountKind::Data && !is_own;
             let mut note =
                 format!("{} already exists on {node}, so {} uses the existing data", mount.storage(), mount.place());
             if is_in_directory && !afar::is_empty(Path::new(&new.local)) {
                 note = format!("{note}; {} was not copied", new.local);
             }
-            return Ok(is_news.then_some(note));
+            return Ok(should_report.then_some(note));
         }
         let is_filled = is_in_directory && Path::new(&new.local).exists();
         if creation.is_none() && !is_filled {

@@ -63,7 +63,7 @@ fn revision_mounts(history: &WorkloadHistory, number: u32) -> Option<&[Mount]> {
 
 /// Returns the `data` mounts that the other revision does not have, or has replaced.
 fn unshared_data<'a>(mounts: &'a [Mount], others: &[Mount]) -> Vec<&'a Mount> {
-    let mut apart = Vec::new();
+    let mut unshared = Vec::new();
     for mount in mounts.iter().filter(|mount| mount.kind == MountKind::Data) {
         let has_same_files = |other: &Mount| other.is_lasting() && storage(other) == storage(mount);
         let is_shared = match in_same_place(mount, others) {
@@ -71,10 +71,10 @@ fn unshared_data<'a>(mounts: &'a [Mount], others: &[Mount]) -> Vec<&'a Mount> {
             None => others.iter().any(has_same_files),
         };
         if !is_shared {
-            apart.push(mount);
+            unshared.push(mount);
         }
     }
-    apart
+    unshared
 }
 
 fn in_same_place<'a>(mount: &Mount, others: &'a [Mount]) -> Option<&'a Mount> {

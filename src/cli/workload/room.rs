@@ -81,7 +81,7 @@ pub(super) fn for_failover(status: &WorkloadStatus) -> Option<Result<String, Obs
         return Some(Ok(format!("there is enough capacity for a failover: {figures}{remark}")));
     }
     let lost = some(&status.no_room_without);
-    let rivals = if host.holds(status.need) { ", but other replicas would move there too" } else { "" };
-    let message = format!("there is not enough capacity for a failover from {lost}: {figures}{rivals}");
+    let contention_note = if host.holds(status.need) { ", but other replicas would move there too" } else { "" };
+    let message = format!("there is not enough capacity for a failover from {lost}: {figures}{contention_note}");
     Some(Err(note(status, "AVAILABILITY_NO_SPARE_ROOM", message)))
 }

@@ -56,10 +56,10 @@ impl<'a> Goal<'a> {
 
     /// The goal for a change of the nodes, the number of replicas or the mode, or `None` if these stay the same.
     pub fn of_placement(before: &WorkloadSpec, sent: &WorkloadSpec, answer: &'a Workload) -> Option<Self> {
-        let is_placed_alike = sent.on == before.on
+        let has_same_placement = sent.on == before.on
             && sent.policy.replicas == before.policy.replicas
             && sent.policy.mode() == before.policy.mode();
-        (!is_placed_alike).then_some(Self::Placed(&answer.spec.on))
+        (!has_same_placement).then_some(Self::Placed(&answer.spec.on))
     }
 
     /// Whether the workload has reached the goal. `before` is its status before the change.

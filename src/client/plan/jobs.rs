@@ -154,14 +154,14 @@ async fn follow(client: &Client, node: &str, task: Task) -> Result<Output, Failu
             return Err(at_node(Failure::timed_out("the task timed out").hint("Check that node's log")));
         }
         sleep(POLL_INTERVAL).await;
-        let may_pass =
+        let is_transient =
             |failure: &Failure| [code::NODE_SILENT, code::REMOTE_BUSY].iter().any(|code| failure.code == code.as_str());
         match client.fetch(&again).await {
             Ok(answer) => {
                 job = read(&answer)?;
                 last_response = Instant::now();
             }
-            Err(failure) if may_pass(&failure) && last_response.elapsed() < UNRESPONSIVE_TIMEOUT => {}
+            Err(failure) if is_transient(&failure) && last_response.elapsed() < UNRESPONSIVE_TIMEOUT => {}
             Err(failure) => return Err(at_node(failure)),
         }
     }

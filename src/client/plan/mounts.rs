@@ -28,7 +28,7 @@ const SYSTEM_TREES: &str = "/dev /etc/ssl/certs /lib/modules /proc /run/dbus /ru
     /usr/share/zoneinfo /var/lib/docker/containers /var/log/journal /var/run/dbus";
 
 /// The placeholder source of a scratch directory that never existed on the node. It is never mounted.
-const NOWHERE: &str = "/nonexistent";
+const PLACEHOLDER_SOURCE: &str = "/nonexistent";
 
 /// The inputs for resolving mounts, other than the requested mounts.
 #[derive(Clone, Copy, Debug)]
@@ -151,20 +151,20 @@ pub fn settle(mounted: &Mounted, known: Known<'_>) -> Result<Settled, Failure> {
         let kind = kind(&wanted.mount, declared)?;
         let same = || all.iter().filter(|other| other.mount.identity() == wanted.mount.identity());
         // If any container has the mount's source already, its source is used for all services.
-        let surest = same().find(|other| other.state == SourceState::Present).unwrap_or(wanted);
-        let mount = Mount { kind, source: source(surest, kind, known), ..wanted.mount.clone() };
+        let preferred = same().find(|other| other.state == SourceState::Present).unwrap_or(wanted);
+        let mount = Mount { kind, source: source(preferred, kind, known), ..wanted.mount.clone() };
         let mount = Mount { is_read_only: mount.is_read_only || kind == MountKind::Config, ..mount };
         check(&mount, mounted)?;
         let has_source = |other: &Mount| other.is_lasting() && other.storage() == mount.storage();
         let local = wanted.mount.source.clone();
-        let is_needed = mount.is_lasting() && surest.state != SourceState::Present;
+        let is_needed = mount.is_lasting() && preferred.state != SourceState::Present;
         if is_needed && known.before.iter().any(has_source) {
             let is_local = mount.is_relative() && wanted.state == SourceState::Open;
             settled.kept.extend(is_local.then(|| (local, mount.source.clone())));
         } else if is_needed && !settled.mounts.iter().any(has_source) {
             // The engine would create a directory at the socket's path, and the program could not replace it.
-            let may_be_made = declared != Some(MountKind::Host) && !is_socket(&mount.source);
-            let creation = if may_be_made { wanted.creation.clone() } else { None };
+            let may_create = declared != Some(MountKind::Host) && !is_socket(&mount.source);
+            let creation = if may_create { wanted.creation.clone() } else { None };
             let wanted = WantedMount { mount: mount.clone(), state: wanted.state, creation };
             settled.new.push(NewSource { wanted, local });
         }
@@ -185,17 +185,15 @@ fn complete(mounted: &Mounted, image_volumes: &BTreeMap<String, Vec<String>>) ->
             all.push(wanted);
         }
     };
-    let takers = mounted.inherited.iter().map(|(taker, ..)| taker);
-    let mut waiting: BTreeSet<&String> = image_volumes.keys().chain(takers).collect_set();
+    let inheritors = mounted.inherited.iter().map(|(inheritor, ..)| inheritor);
+    let mut waiting: BTreeSet<&String> = image_volumes.keys().chain(inheritors).collect_set();
     // Handle each service after the services whose volumes it inherits. Compose rejects cycles.
-    while let Some(service) = waiting
-        .iter()
-        .copied()
-        .find(|service| mounted.inherited.iter().all(|(taker, giver, _)| taker != *service || !waiting.contains(giver)))
-    {
+    while let Some(service) = waiting.iter().copied().find(|service| {
+        mounted.inherited.iter().all(|(inheritor, donor, _)| inheritor != *service || !waiting.contains(donor))
+    }) {
         waiting.remove(service);
-        for (_, giver, is_read_only) in mounted.inherited.iter().rev().filter(|(taker, ..)| taker == service) {
-            for mut given in all.iter().filter(|wanted| wanted.mount.service == *giver).cloned().collect::<Vec<_>>() {
+        for (_, donor, is_read_only) in mounted.inherited.iter().rev().filter(|(inheritor, ..)| inheritor == service) {
+            for mut given in all.iter().filter(|wanted| wanted.mount.service == *donor).cloned().collect::<Vec<_>>() {
                 given.mount.service.clone_from(service);
                 given.mount.is_read_only |= is_read_only;
                 // A second SELinux `Z` label would lock the original service out of the files.
@@ -248,7 +246,7 @@ fn source(wanted: &WantedMount, kind: MountKind, known: Known<'_>) -> String {
     if wanted.state != SourceState::Open || kind == MountKind::Config {
         return mount.source.clone();
     }
-    let has_place = |other: &&Mount| other.kind != MountKind::Config && other.source != NOWHERE;
+    let has_place = |other: &&Mount| other.kind != MountKind::Config && other.source != PLACEHOLDER_SOURCE;
     let live = || known.before.iter().filter(has_place);
     if let Some(earlier) = live().find(|other| other.identity() == mount.identity()) {
         return earlier.source.clone();
@@ -267,7 +265,7 @@ fn source(wanted: &WantedMount, kind: MountKind, known: Known<'_>) -> String {
             name
         }
         MountOrigin::Bind if kind == MountKind::Host && !mount.source.is_empty() => mount.source.clone(),
-        MountOrigin::Bind if kind == MountKind::Scratch => NOWHERE.to_owned(),
+        MountOrigin::Bind if kind == MountKind::Scratch => PLACEHOLDER_SOURCE.to_owned(),
         MountOrigin::Bind => {
             // A source that lies inside the source of another mount must also lie inside it on the node.
             let within = |other: &Mount| {
@@ -278,7 +276,7 @@ fn source(wanted: &WantedMount, kind: MountKind, known: Known<'_>) -> String {
                 (rest.starts_with('/') && !rest.starts_with("/../")).then(|| format!("{}{rest}", other.source))
             };
             // A separate copy of a directory that contains live data would look like that data, but never change.
-            let around = |other: &Mount| {
+            let as_ancestor = |other: &Mount| {
                 let rest = other.name.strip_prefix(&mount.name)?;
                 if !other.is_relative() {
                     return None;
@@ -286,7 +284,7 @@ fn source(wanted: &WantedMount, kind: MountKind, known: Known<'_>) -> String {
                 let parent = other.source.strip_suffix(rest).filter(|parent| !parent.is_empty())?;
                 (rest.starts_with('/') && !rest.starts_with("/../")).then(|| parent.to_owned())
             };
-            live().find_map(within).or_else(|| live().find_map(around)).unwrap_or_else(|| {
+            live().find_map(within).or_else(|| live().find_map(as_ancestor)).unwrap_or_else(|| {
                 let (up, rest): (Vec<&str>, Vec<&str>) =
                     mount.name.split('/').filter(|part| *part != ".").partition(|part| *part == "..");
                 let top = if up.is_empty() { "project".to_owned() } else { format!("parent-{}", up.len()) };
@@ -321,12 +319,12 @@ fn compare(settled: &mut Settled, before: &[Mount]) {
         let in_place = |mount: &&Mount| mount.service == earlier.service && mount.target == earlier.target;
         let is_declared = |mount: &Mount| !mount.is_lasting() && mount.identity() == earlier.identity();
         // Renaming a service puts its anonymous volume at the same risk as replacing the volume.
-        let is_heir = |mount: &&Mount| {
+        let is_successor = |mount: &&Mount| {
             mount.target == earlier.target
                 && before.iter().all(|other| other.service != mount.service)
                 && !settled.mounts.iter().any(is_same)
         };
-        let now = settled.mounts.iter().find(in_place).or_else(|| settled.mounts.iter().find(is_heir));
+        let now = settled.mounts.iter().find(in_place).or_else(|| settled.mounts.iter().find(is_successor));
         match now.filter(|now| !(is_same(now) && now.subpath == earlier.subpath || is_declared(now))) {
             Some(now) => {
                 let new = if now.is_lasting() { now.storage() } else { now.kind.as_str().to_owned() };

@@ -69,7 +69,7 @@ pub fn follow(
     report: &mut dyn FnMut(Progress<'_>),
 ) -> Result<Followed, Failure> {
     let mut watch = WorkloadPoller::new(client, first, Until::End)?;
-    let mut host_heard = Instant::now();
+    let mut host_last_seen = Instant::now();
     let mut served = None;
     let mut ended = None;
     let outcome = loop {
@@ -81,7 +81,7 @@ pub fn follow(
                 (Some(_), _) => break Outcome::Done,
                 (None, Some(restore)) => {
                     if !status.silent_hosts.contains(&restore.node) {
-                        host_heard = Instant::now();
+                        host_last_seen = Instant::now();
                     }
                     if !restore.is_writing {
                         served = status.serving().next().map(|_| Instant::now());
@@ -91,7 +91,7 @@ pub fn follow(
                 (None, None) => {}
             }
         }
-        let is_late = !watch.is_unresponsive() && host_heard.elapsed() >= HOST_UNRESPONSIVE_TIMEOUT;
+        let is_late = !watch.is_unresponsive() && host_last_seen.elapsed() >= HOST_UNRESPONSIVE_TIMEOUT;
         if let Some(outcome) = watch.should_abort(is_late) {
             break outcome;
         }
@@ -115,10 +115,10 @@ fn await_start(watch: &mut WorkloadPoller<'_>, report: &mut dyn FnMut(Progress<'
             }
             let is_stuck = status.half_restored().is_some_and(|cleanup| cleanup.failure.is_some());
             let points = RestorePoints::of_copies(status);
-            let lacks_images =
+            let is_missing_images =
                 status.last_restore.as_ref().is_some_and(|last| points.missing_images(&last.node).is_some())
                     && (points.rollback_target_of_last_restore().is_some() || began.elapsed() > IMAGES_MAX);
-            if !status.is_wanted() || status.last_failure() > failed || is_stuck || lacks_images {
+            if !status.is_wanted() || status.last_failure() > failed || is_stuck || is_missing_images {
                 break;
             }
         }

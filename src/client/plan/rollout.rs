@@ -168,11 +168,11 @@ fn confirmed_outcome(
         return Some(verdict);
     }
     let is_outgoing = |replica: &ReplicaStatus| replica.is_old || replica.is_stopping();
-    let is_whole = status.is_settled() && !status.replicas.iter().any(is_outgoing);
+    let is_complete = status.is_settled() && !status.replicas.iter().any(is_outgoing);
     match verdict {
-        Outcome::Done if is_whole => Some(verdict),
+        Outcome::Done if is_complete => Some(verdict),
         Outcome::Done => is_overdue.then_some(Outcome::TimedOut),
-        _ if rollout.state == RolloutState::RolledBack => (is_whole || is_overdue).then_some(verdict),
+        _ if rollout.state == RolloutState::RolledBack => (is_complete || is_overdue).then_some(verdict),
         _ => (status.state != WorkloadState::Unknown || is_overdue).then_some(verdict),
     }
 }

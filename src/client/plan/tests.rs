@@ -78,13 +78,13 @@ fn a_workload_is_added_or_replaces_the_version_that_was_read() {
     let same = draft(PROGRAM);
     let other = draft("run=/srv/next on=a");
     let redefined = Draft { definition_base64: Some("e30=".to_owned()), ..same.clone() };
-    let stranger = Draft { name: "web".parse().unwrap(), ..same.clone() };
+    let other_workload = Draft { name: "web".parse().unwrap(), ..same.clone() };
     let present = Present::from(workload(&same.spec));
     for (wanted, expected) in [
-        (Wanted::Workload(&stranger), "add"),
+        (Wanted::Workload(&other_workload), "add"),
         (Wanted::Workload(&other), "replace 7"),
         (Wanted::Workload(&same), "replace 7"),
-        (Wanted::DeclaredWorkload(&stranger), "add"),
+        (Wanted::DeclaredWorkload(&other_workload), "add"),
         (Wanted::DeclaredWorkload(&other), "replace 7"),
         (Wanted::DeclaredWorkload(&redefined), "replace 7"),
         (Wanted::DeclaredWorkload(&same), ""),

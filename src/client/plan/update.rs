@@ -136,8 +136,8 @@ impl Update {
 
     /// The services whose containers must be replaced because of a difference.
     fn redefined_services(&self) -> BTreeSet<&str> {
-        let outdating = self.differences.iter().filter(|difference| replaces_containers(difference));
-        outdating.map(|difference| difference.service.as_str()).collect_set()
+        let requiring_replacement = self.differences.iter().filter(|difference| replaces_containers(difference));
+        requiring_replacement.map(|difference| difference.service.as_str()).collect_set()
     }
 
     /// One line per difference, kept image, effect, gap and warning, each preceded by a newline.

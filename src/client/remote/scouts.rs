@@ -53,21 +53,21 @@ impl Drop for ProbeLogin {
 /// cancels it when the earlier login finishes.
 pub(super) async fn first_to_respond(targets: &[Target], candidates: &[usize]) -> usize {
     let mut waiting = candidates.iter().copied().take(PROBE_LOGINS_MAX);
-    let mut scouts: Vec<ProbeLogin> = Vec::new();
+    let mut probes: Vec<ProbeLogin> = Vec::new();
     let mut next_start = Instant::now() + HEAD_START;
     sleep(HEAD_START).await;
     loop {
         // A login that is waiting for the operator's passphrase does not count as slow.
         if !terminal::is_reading_hidden() {
-            for scout in &mut scouts {
-                if scout.has_logged_in() {
-                    return scout.index;
+            for probe in &mut probes {
+                if probe.has_logged_in() {
+                    return probe.index;
                 }
             }
             if Instant::now() >= next_start
                 && let Some(index) = waiting.next()
             {
-                scouts.extend(ProbeLogin::start(&targets[index], index));
+                probes.extend(ProbeLogin::start(&targets[index], index));
                 next_start = Instant::now() + HEAD_START;
             }
         }

@@ -114,17 +114,17 @@ impl ApiState {
         let relay_loss = explain::relay_loss_impacts(&overview.relays, &circuits);
         let assignment = assignment::assignment(&overview, &mut circuits);
         let price = assignment::price(&circuits).filter(|_| !link.is_empty());
-        let is_there = |circuit: &CircuitExplanation| circuit.relay.as_deref() == Some(relay);
+        let is_on_relay = |circuit: &CircuitExplanation| circuit.relay.as_deref() == Some(relay);
         // To explain why a link is not on a relay, show where it is.
-        if !relay.is_empty() && (link.is_empty() || circuits.iter().any(is_there)) {
-            circuits.retain(is_there);
+        if !relay.is_empty() && (link.is_empty() || circuits.iter().any(is_on_relay)) {
+            circuits.retain(is_on_relay);
         }
         circuits.stable_sort_by(|one, other| (&one.node, &one.peer).cmp(&(&other.node, &other.peer)));
         let about = match (link, relay) {
             ("", "") => None,
             (link, "") => Some(format!("link {link}")),
             ("", relay) => Some(format!("relay {relay}")),
-            (link, relay) if circuits.iter().any(is_there) => Some(format!("link {link} on relay {relay}")),
+            (link, relay) if circuits.iter().any(is_on_relay) => Some(format!("link {link} on relay {relay}")),
             (link, relay) => Some(format!("link {link} does not use relay {relay}; showing its actual circuits")),
         };
         let state = overview.relays.list.iter().find(|known| known.name == relay).map(explain::describe_relay);

@@ -36,7 +36,7 @@ pub(crate) struct Jobs(Arc<Mutex<Table>>);
 struct Table {
     /// The jobs by ID, each with its sequence number.
     jobs: BTreeMap<String, (u64, Arc<SetOnce<Outcome>>)>,
-    begun: u64,
+    started_count: u64,
 }
 
 impl Jobs {
@@ -60,8 +60,8 @@ impl Jobs {
             table.jobs.remove(&oldest);
         }
         let outcome = Arc::new(SetOnce::new());
-        let number = table.begun;
-        table.begun += 1;
+        let number = table.started_count;
+        table.started_count += 1;
         table.jobs.insert(id.to_owned(), (number, Arc::clone(&outcome)));
         drop(table);
         let table = Arc::downgrade(&self.0);

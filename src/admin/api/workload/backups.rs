@@ -56,8 +56,8 @@ impl ApiState {
             state.check_level(Level(5))?;
         }
         let current = state.workloads.backups.settings.as_ref().map(|settings| &settings.target);
-        let present_minute = current.map(|target| target.minute_of_day);
-        let minute_of_day = minute_of_day.or(present_minute).unwrap_or(DEFAULT_MINUTE_OF_DAY);
+        let current_minute = current.map(|target| target.minute_of_day);
+        let minute_of_day = minute_of_day.or(current_minute).unwrap_or(DEFAULT_MINUTE_OF_DAY);
         let verify_days = verify_days.or(current.and_then(|target| target.verify_days));
         // Reuse the stored variables only for the same location, so that one storage's credentials are never sent to
         // another.

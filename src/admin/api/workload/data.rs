@@ -25,7 +25,7 @@ impl ApiState {
         let (state, _) = self.state().await?;
         let (name, record) = find(&state, &call.parameter)?;
         state.check_level(Level(3))?;
-        let may_lack_roots = matches!(wanted, WorkloadDataOrder::PromoteIncomplete { .. });
+        let allows_incomplete = matches!(wanted, WorkloadDataOrder::PromoteIncomplete { .. });
         let order = match wanted {
             WorkloadDataOrder::Cancel => DataOrder::Cancel,
             WorkloadDataOrder::Discard { node } => DataOrder::Discard(node_of(&state, &node)?.0),
@@ -41,7 +41,7 @@ impl ApiState {
             }
         };
         if order != DataOrder::Cancel {
-            self.check_data_order(&state, name, order, may_lack_roots).await?;
+            self.check_data_order(&state, name, order, allows_incomplete).await?;
         }
         self.change_workload(call, WorkloadAction::Data { name: name.clone(), order }, name).await
     }
@@ -53,7 +53,7 @@ impl ApiState {
         state: &ClusterState,
         name: &Name,
         order: DataOrder,
-        may_lack_roots: bool,
+        allows_incomplete: bool,
     ) -> Result<(), Failure> {
         let Some(facts) = self.settled_facts().await else {
             let message = "cannot check the hosts and their data, because the leader did not respond";
@@ -69,7 +69,7 @@ impl ApiState {
         let planner = Planner::of_reports(Agreed::of(&state.workloads, state), reports);
         planner.check_data_order(name, order, &|node| node_name_or_id(state, node))?;
         if let DataOrder::Promote(node) = order
-            && !may_lack_roots
+            && !allows_incomplete
             && let Some(report) = facts.reports.get(&node).and_then(|report| report.workloads.data.get(name))
         {
             check_copy_is_complete(state, name, node, report)?;

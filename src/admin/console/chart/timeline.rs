@@ -101,8 +101,8 @@ struct Drawing<'a> {
     page: &'a Trace,
     scale: Scale,
     lanes: Vec<Lane<'a>>,
-    ground: String,
-    threads: String,
+    background: String,
+    connectors: String,
     bars: String,
     height: f64,
 }
@@ -114,8 +114,8 @@ pub fn draw(page: &Trace) -> Markup {
         page,
         scale,
         lanes: Vec::new(),
-        ground: String::new(),
-        threads: String::new(),
+        background: String::new(),
+        connectors: String::new(),
         bars: String::new(),
         height: 22.0,
     };
@@ -125,10 +125,10 @@ pub fn draw(page: &Trace) -> Markup {
     for at in 0..page.steps.len() {
         drawing.step(at);
     }
-    let Drawing { ground, threads, bars, height, .. } = drawing;
+    let Drawing { background, connectors, bars, height, .. } = drawing;
     PreEscaped(format!(
         "<svg class=\"timeline\" viewBox=\"0 0 {WIDTH} {:.0}\" role=\"img\" aria-label=\"The steps of the trace over \
-         time; the table below has the same data\">{ground}{threads}{bars}</svg>",
+         time; the table below has the same data\">{background}{connectors}{bars}</svg>",
         height + 8.0
     ))
 }
@@ -147,7 +147,7 @@ impl<'a> Drawing<'a> {
                 let y = self.height + LANE_HEIGHT / 2.0;
                 let short = step.shown_place().strip_prefix("node/").unwrap_or(step.shown_place());
                 let _ = write!(
-                    self.ground,
+                    self.background,
                     "<line class=\"lane\" x1=\"{LEFT}\" x2=\"{RIGHT}\" y1=\"{y:.0}\" y2=\"{y:.0}\"/>\
                      <text class=\"place\" x=\"18\" y=\"{:.0}\">{}</text>",
                     y + 4.0,
@@ -161,7 +161,7 @@ impl<'a> Drawing<'a> {
 
     fn heading(&mut self, name: &str, class: &str) {
         let _ = write!(
-            self.ground,
+            self.background,
             "<text class=\"{class}\" x=\"4\" y=\"{:.0}\">{}</text>",
             self.height + NODE_HEIGHT - 8.0,
             text(&truncate(name, 24))
@@ -174,7 +174,7 @@ impl<'a> Drawing<'a> {
         for silent in self.page.silent.iter().take(12) {
             let y = self.height + 5.0;
             let _ = write!(
-                self.ground,
+                self.background,
                 "<rect class=\"unheard\" x=\"{LEFT}\" y=\"{y:.0}\" width=\"{:.0}\" height=\"14\" rx=\"3\"/><text \
                  class=\"unheard\" x=\"{:.0}\" y=\"{:.0}\">no response: its steps are unknown</text>",
                 RIGHT - LEFT,
@@ -192,7 +192,7 @@ impl<'a> Drawing<'a> {
             let label = microseconds(stretch.from);
             let label = if stretch.from == 0 { "0" } else { &label };
             let _ = write!(
-                self.ground,
+                self.background,
                 "<line class=\"tick\" x1=\"{x:.1}\" x2=\"{x:.1}\" y1=\"16\" y2=\"{:.0}\"/>\
                  <text class=\"axis\" x=\"{x:.1}\" y=\"11\">{label}</text>",
                 self.height,
@@ -202,7 +202,7 @@ impl<'a> Drawing<'a> {
                 let left = before.right + 4.0;
                 let middle = before.right + GAP_WIDTH / 2.0;
                 let _ = write!(
-                    self.ground,
+                    self.background,
                     "<rect class=\"gap\" x=\"{left:.1}\" y=\"18\" width=\"{:.1}\" height=\"{:.0}\"/>\
                      <text class=\"skipped\" x=\"{middle:.1}\" y=\"28\">{}</text>",
                     GAP_WIDTH - 8.0,
@@ -235,7 +235,7 @@ impl<'a> Drawing<'a> {
         {
             let x = self.scale.x(cause.after_us).min(sent);
             let _ = write!(
-                self.threads,
+                self.connectors,
                 "<path class=\"leads\" d=\"M{x:.1},{from:.0}C{:.1},{from:.0} {:.1},{y:.0} {sent:.1},{y:.0}\"/>",
                 x.midpoint(sent),
                 x.midpoint(sent),

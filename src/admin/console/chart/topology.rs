@@ -30,7 +30,7 @@ pub(super) fn text(text: &str) -> String {
 struct Drawing {
     places: Places,
     /// The layers of the chart, from back to front.
-    ground: String,
+    background: String,
     lines: String,
     words: String,
     boxes: String,
@@ -41,7 +41,7 @@ struct Drawing {
 pub fn draw(topology: &Topology) -> Markup {
     let mut drawing = Drawing {
         places: Places::new(),
-        ground: String::new(),
+        background: String::new(),
         lines: String::new(),
         words: String::new(),
         boxes: String::new(),
@@ -54,12 +54,12 @@ pub fn draw(topology: &Topology) -> Markup {
     drawing.leaves(&topology.leaves);
     drawing.spokes(topology);
     drawing.threads(topology);
-    let Drawing { ground, lines, words, boxes, height, .. } = drawing;
+    let Drawing { background, lines, words, boxes, height, .. } = drawing;
     // The last row has no text below it.
     let height = height - 44.0;
     PreEscaped(format!(
         "<svg class=\"topology\" viewBox=\"0 0 {WIDTH} {height:.0}\" role=\"img\" aria-label=\"Nodes, relays and \
-         their traffic; the tables below have the same data\">{ground}{lines}{words}{boxes}</svg>"
+         their traffic; the tables below have the same data\">{background}{lines}{words}{boxes}</svg>"
     ))
 }
 
@@ -71,8 +71,12 @@ fn spread(count: usize) -> impl Iterator<Item = f64> {
 impl Drawing {
     fn row(&mut self, title: &str) -> f64 {
         let y = self.height + 44.0;
-        let _ =
-            write!(self.ground, "<text class=\"row\" x=\"4\" y=\"{:.0}\">{}</text>", self.height - 8.0, text(title));
+        let _ = write!(
+            self.background,
+            "<text class=\"row\" x=\"4\" y=\"{:.0}\">{}</text>",
+            self.height - 8.0,
+            text(title)
+        );
         self.height += ROW_HEIGHT;
         y
     }
@@ -92,14 +96,14 @@ impl Drawing {
                     && !name.is_empty()
                 {
                     let _ = write!(
-                        self.ground,
+                        self.background,
                         "<rect class=\"domain\" x=\"{from:.0}\" y=\"{top:.0}\" width=\"{:.0}\" height=\"{}\" rx=\"10\"/>",
                         x - from,
                         BOX_HEIGHT + 18.0
                     );
                 }
                 let _ = write!(
-                    self.ground,
+                    self.background,
                     "<rect class=\"domain\" x=\"{left:.0}\" y=\"{top:.0}\" width=\"{}\" height=\"{}\" rx=\"10\"/>",
                     BOX_WIDTH + 18.0,
                     BOX_HEIGHT + 18.0,

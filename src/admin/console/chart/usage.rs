@@ -244,7 +244,7 @@ fn notes(usage: &Usage) -> Vec<String> {
     if let Some(node) = &usage.only_from {
         notes.push(format!("The charts only show data from {node}, because it could not query the other nodes."));
     }
-    for (nodes, lacking) in [
+    for (nodes, missing_label) in [
         (&usage.silent, "The charts are missing recent data from unreachable nodes"),
         (&usage.outdated, "The charts are missing data from nodes that run an older release"),
         (&usage.restarted, "The charts are missing data from before these nodes last started or reloaded"),
@@ -254,7 +254,7 @@ fn notes(usage: &Usage) -> Vec<String> {
         }
         let (named, others) = nodes.split_at(nodes.len().min(NAMED_MAX));
         let more = if others.is_empty() { String::new() } else { format!(" and {} more", others.len()) };
-        notes.push(format!("{lacking}: {}{more}.", named.join(", ")));
+        notes.push(format!("{missing_label}: {}{more}.", named.join(", ")));
     }
     notes
 }

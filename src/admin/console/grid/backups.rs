@@ -14,8 +14,8 @@ use crate::{api::types::WorkloadPage, console::operate::catalog};
 
 /// Builds the table of backups, or returns `None` if no workload has data or backups.
 pub(in crate::console) fn backups(page: &WorkloadPage) -> Option<Grid> {
-    let has_moments = |workload: &&WorkloadStatus| workload.has_data || workload.backup.is_some();
-    let listed: Vec<&WorkloadStatus> = page.workloads.iter().filter(has_moments).collect();
+    let has_data_or_backup = |workload: &&WorkloadStatus| workload.has_data || workload.backup.is_some();
+    let listed: Vec<&WorkloadStatus> = page.workloads.iter().filter(has_data_or_backup).collect();
     if listed.is_empty() {
         return None;
     }

@@ -33,7 +33,7 @@ pub fn placements(history: &WorkloadHistory) -> Grid {
 }
 
 pub fn rollouts(history: &WorkloadHistory) -> Grid {
-    let course = |RolloutRecord { rollout, output, output_lines, .. }: &RolloutRecord| {
+    let summary_cell = |RolloutRecord { rollout, output, output_lines, .. }: &RolloutRecord| {
         // In a response from another node, only `output_lines` preserves the line breaks.
         let written = if output_lines.is_empty() { output.clone() } else { Some(output_lines.join("\n")) };
         let note = match output.as_deref() {
@@ -55,7 +55,7 @@ pub fn rollouts(history: &WorkloadHistory) -> Grid {
         .of(history.rollouts.iter().rev())
         .column("started", |record| relative_time(record.rollout.began, history.now))
         .column("state", |record| state(&record.rollout).named(record.rollout.state.as_str()))
-        .column("what happened", course)
+        .column("what happened", summary_cell)
         .rows(|record, row| row.key = Some(format!("rollout {}", record.rollout.id)))
         .done()
 }

@@ -95,7 +95,7 @@ pub(crate) struct Form {
 }
 
 /// The current values of a workload's options, as shown in a form. Options that cannot apply are omitted.
-pub(crate) fn present_values(spec: &WorkloadSpec, ids: &[&str]) -> BTreeMap<&'static str, Vec<String>> {
+pub(crate) fn current_values(spec: &WorkloadSpec, ids: &[&str]) -> BTreeMap<&'static str, Vec<String>> {
     let mut present = BTreeMap::new();
     for field in TABLE.iter().filter(|field| ids.contains(&field.flag)) {
         let mut values = (field.get)(spec);
@@ -204,7 +204,7 @@ mod tests {
         let mut form = form(&catalog::AVAILABILITY, &inputs);
         let mut spec = WorkloadSpec { on: vec!["ams".to_owned(), "fra".to_owned()], ..WorkloadSpec::default() };
         spec.policy.failback_delay_seconds = Some(300);
-        form.present = present_values(&spec, catalog::AVAILABILITY.fields);
+        form.present = current_values(&spec, catalog::AVAILABILITY.fields);
         for (sent, expected) in [
             ("", ""),
             ("mode=strict&on=&on=ams&on=fra&failback=300", ""),
@@ -224,7 +224,7 @@ mod tests {
         for (directories, expected) in [(vec![], "replicas mode on"), (vec!["/srv/shop".to_owned()], "on")] {
             let mut spec = WorkloadSpec::default();
             spec.data.directories = directories;
-            form.present = present_values(&spec, catalog::AVAILABILITY.fields);
+            form.present = current_values(&spec, catalog::AVAILABILITY.fields);
             assert_eq!(form.inputs().map(|input| input.id).collect::<Vec<_>>().join(" "), expected);
         }
     }

@@ -109,7 +109,7 @@ pub(crate) struct Process {
     stream: BufReader<UnixStream>,
     /// The partial line read so far.
     line: Vec<u8>,
-    _place: OwnedSemaphorePermit,
+    _permit: OwnedSemaphorePermit,
 }
 
 fn not_started(error: &io::Error) -> Failure {
@@ -133,7 +133,7 @@ impl Runner {
             .hint("Close some console pages")
         })?;
         let (child, stream) = self.spawn(words, expected_version).await.map_err(|error| not_started(&error))?;
-        Ok(Process { child, stream: BufReader::new(stream), line: Vec::new(), _place: place })
+        Ok(Process { child, stream: BufReader::new(stream), line: Vec::new(), _permit: place })
     }
 
     async fn spawn(&self, words: &Words, expected_version: Option<u64>) -> io::Result<(Child, UnixStream)> {
@@ -206,10 +206,10 @@ impl Runner {
     /// Delivers the answer to a command's prompt.
     pub(crate) fn answer(&self, id: u64, by: &Name, answer: &str) -> Result<(), Failure> {
         let mut questions = lock(&self.questions);
-        let is_theirs = questions.get(&id).is_some_and(|(asked, _)| asked == by);
+        let is_same_operator = questions.get(&id).is_some_and(|(asked, _)| asked == by);
         // Only take one line, so that it cannot also answer the next prompt.
         let line = answer.lines().next().unwrap_or_default().to_owned();
-        if is_theirs
+        if is_same_operator
             && let Some((_, sender)) = questions.remove(&id)
             && sender.send(line).is_ok()
         {

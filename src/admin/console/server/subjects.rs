@@ -16,7 +16,7 @@ use crate::{
     console::{
         operate::{
             catalog::{NodeChoice, Operation, Subject},
-            form::{Form, present_values},
+            form::{Form, current_values},
             inputs::describe,
         },
         page::read,
@@ -53,7 +53,7 @@ impl Source {
             present: BTreeMap::new(),
         };
         if operation.edits_workload {
-            form.present = present_values(&read::<Workload>(&state)?.spec, operation.fields);
+            form.present = current_values(&read::<Workload>(&state)?.spec, operation.fields);
         }
         let version = match operation.subject {
             Subject::Workload | Subject::Server => state.data["changed"].as_u64(),

@@ -57,7 +57,7 @@ pub(super) struct RelayFacts<'a> {
     /// The nodes whose session with it is down, each with the reason.
     missed_by: Vec<(&'a str, &'a str)>,
     /// The problem that is reported if the relay trusts none of the control nodes.
-    distrust: Option<&'a Problem>,
+    trust_problem: Option<&'a Problem>,
     /// The problem that is reported if its worker keeps exiting.
     restarts: Option<&'a Problem>,
     /// Without a leader, no node can be enrolled.
@@ -100,7 +100,7 @@ impl<'a> RelayFacts<'a> {
                 .filter(|(node, _)| restarts(overview, node).is_none())
                 .map(|(node, session)| (*node, session.last_error.as_deref().unwrap_or("being dialled")))
                 .collect(),
-            distrust: overview
+            trust_problem: overview
                 .problems
                 .iter()
                 .find(|problem| problem.code == "RELAY_DISTRUSTS_CLUSTER" && problem.name() == relay.name),
@@ -178,7 +178,7 @@ fn identity(facts: &RelayFacts<'_>) -> Finding {
         return failed(format!("its certificate {what}{why}"), advice);
     }
     match facts.all_fail_with(SessionFailure::is_of_identity) {
-        Some(reason) if facts.distrust.is_none() => {
+        Some(reason) if facts.trust_problem.is_none() => {
             failed(format!("nodes reject its identity: {reason}"), facts.new_identity())
         }
         _ => facts.problem("STORE_UNWRITABLE").unwrap_or_else(|| facts.passed()),
@@ -186,7 +186,7 @@ fn identity(facts: &RelayFacts<'_>) -> Finding {
 }
 
 fn authorization(facts: &RelayFacts<'_>) -> Finding {
-    if let Some(problem) = facts.distrust {
+    if let Some(problem) = facts.trust_problem {
         return failed("it does not trust any of the cluster's policy signing keys", &problem.hint);
     }
     match facts.all_fail_with(SessionFailure::is_of_authorization) {

@@ -65,7 +65,7 @@ pub(crate) fn faulty(count: usize, zones: usize) -> Mesh {
     let name = |number: usize| format!("{}-{}", ZONES[number / size], number % size + 1);
     let zone_of = |number: usize| number / size;
     let dead = 1;
-    let sick = size + 2;
+    let faulty_prober = size + 2;
     let blocked = size..size + size.min(12);
     let domains: Vec<FailureDomain> = (0..count)
         .map(|number| FailureDomain { zone: ZONES[zone_of(number)].parse().ok(), ..FailureDomain::default() })
@@ -81,7 +81,7 @@ pub(crate) fn faulty(count: usize, zones: usize) -> Mesh {
         } else if prober == dead {
             '-'
         } else if server == dead
-            || prober == sick && !server.is_multiple_of(5)
+            || prober == faulty_prober && !server.is_multiple_of(5)
             || blocked.contains(&server) && zone_of(prober) == 2
             || (server, prober) == (count - 2, size - 1)
         {

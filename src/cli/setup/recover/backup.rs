@@ -190,9 +190,9 @@ pub(super) fn restore(
     let Some(host) = plan.hosts.iter().find(|host| host.steps.contains(&Step::Restore)) else { return Ok(()) };
     let authority = authority.ok_or_else(|| Failure::usage("a restore needs --authority"))?;
     print_progress(&format!("{}: restoring the cluster", host.name));
-    let founding = remote::arguments(authority, &host.name, host.address.as_deref().unwrap_or_default());
+    let init_arguments = remote::arguments(authority, &host.name, host.address.as_deref().unwrap_or_default());
     let mut step = vec!["run", host.program.as_str()];
-    step.extend(founding.iter().map(String::as_str));
+    step.extend(init_arguments.iter().map(String::as_str));
     step.extend(recovery.declared.iter().flat_map(|node| ["--off", node.as_str()]));
     remote::create_cluster(shell::quiet_command(host.target(), &step)?, authority, Some(&opened.document))
 }

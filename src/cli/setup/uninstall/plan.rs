@@ -167,8 +167,8 @@ fn may_run_on(status: &WorkloadStatus, node: &str) -> bool {
 fn original_to_release<'a>(workload: &Workload, status: &'a WorkloadStatus) -> Option<&'a OriginalStatus> {
     let original = status.original.as_ref()?;
     let is_outdated = is_project(workload) && is_updated(status);
-    let is_fit = !original.is_lost() && !is_outdated && may_run_on(status, &original.node);
-    (is_fit || original.state.is_ending()).then_some(original)
+    let is_usable = !original.is_lost() && !is_outdated && may_run_on(status, &original.node);
+    (is_usable || original.state.is_ending()).then_some(original)
 }
 
 fn project<'a>(
@@ -200,9 +200,9 @@ fn project<'a>(
 
 /// A seed job or migration must not run again, and Docker would restart it forever.
 fn keeps_running(service: &ServiceReport) -> bool {
-    let resting = [ServiceReport::HAS_FINISHED, ServiceReport::WAS_STOPPED, "has the restart policy no"];
-    let rests = resting.into_iter().any(|words| service.state.starts_with(words));
-    is_engine_name(&service.name) && !service.is_one_off && !rests
+    let stopped_states = [ServiceReport::HAS_FINISHED, ServiceReport::WAS_STOPPED, "has the restart policy no"];
+    let is_stopped = stopped_states.into_iter().any(|words| service.state.starts_with(words));
+    is_engine_name(&service.name) && !service.is_one_off && !is_stopped
 }
 
 fn in_transition_error(name: &Name, why: &str) -> Failure {

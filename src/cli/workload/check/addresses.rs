@@ -26,8 +26,8 @@ pub(in crate::cli::workload) fn find_taken(client: &Client, spec: &WorkloadSpec)
     for url in urls.into_iter().collect_set() {
         let request = endpoint::ADDRESSES_PAGE.request().query("q", without_scheme(&url)).query("limit", ROWS_MAX);
         let page: Addresses = read(&client.send(request)?)?;
-        let is_rival = |known: &&Address| spec.from.contains_key(&known.node) && conflicts(known, &url);
-        if let Some(known) = page.addresses.iter().find(is_rival) {
+        let is_conflicting = |known: &&Address| spec.from.contains_key(&known.node) && conflicts(known, &url);
+        if let Some(known) = page.addresses.iter().find(is_conflicting) {
             let message = format!("{} already routes {url} to workload {}", known.node, known.name);
             found.push(finding(code::LISTEN_TAKEN.as_str(), message, "Use a different host name or path"));
         }

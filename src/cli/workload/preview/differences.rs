@@ -168,8 +168,8 @@ impl Project<'_> {
     /// Returns whether a new replica runs the service again although it had completed.
     fn reruns_after_completion(&self, name: &str, service: &Value) -> bool {
         let needs_scratch = self.mounts().iter().any(|mount| {
-            let is_concerned = mount.service == name || !service["depends_on"][&mount.service].is_null();
-            mount.kind == MountKind::Scratch && is_concerned
+            let affects_service = mount.service == name || !service["depends_on"][&mount.service].is_null();
+            mount.kind == MountKind::Scratch && affects_service
         });
         self.recreation_reason().is_some() && (needs_scratch || !has_mount(self.spec, MountKind::Data))
     }

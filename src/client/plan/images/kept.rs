@@ -56,8 +56,8 @@ pub(super) fn find(
 
 /// The service that the workload specifies, or else its only long-running service.
 fn main_service<'a>(named: &'a str, compared: &'a Comparison) -> &'a str {
-    let lasting: Vec<_> = compared.services.iter().flatten().filter(|(_, traits)| !traits.is_one_off).collect();
-    match lasting[..] {
+    let long_running: Vec<_> = compared.services.iter().flatten().filter(|(_, traits)| !traits.is_one_off).collect();
+    match long_running[..] {
         [(only, _)] if named.is_empty() => only,
         _ => named,
     }

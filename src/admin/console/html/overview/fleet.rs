@@ -196,11 +196,11 @@ fn presence_on(workload: &WorkloadStatus, card: &NodeCard, now: WallTime) -> Opt
     if was_here {
         return Some(presence_without_replica(workload));
     }
-    let is_in_line = workload.state == WorkloadState::Down
+    let is_next_candidate = workload.state == WorkloadState::Down
         && workload.replicas.is_empty()
         && workload.starting.is_empty()
         && workload.next.as_ref() == Some(node);
-    if is_in_line || data.and_then(|data| data.change.as_ref()).is_some_and(|change| change.to == *node) {
+    if is_next_candidate || data.and_then(|data| data.change.as_ref()).is_some_and(|change| change.to == *node) {
         return Some(Presence::Next);
     }
     data.is_some_and(|data| data.standby.as_ref() == Some(node)).then_some(Presence::Standby)

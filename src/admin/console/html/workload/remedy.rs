@@ -41,8 +41,8 @@ pub(super) fn choose(status: &WorkloadStatus) -> Option<(&'static str, Operation
     if let Some(data) = &status.data
         && has_no_owner(data)
     {
-        let helps = data.promotable().is_some() && status.serving().next().is_none();
-        return helps.then_some(("Promote", catalog::PROMOTE));
+        let should_promote = data.promotable().is_some() && status.serving().next().is_none();
+        return should_promote.then_some(("Promote", catalog::PROMOTE));
     }
     let has_crashed = status.state == WorkloadState::Down && status.last_failure().is_some();
     if has_crashed || status.failed_command().is_some() {
