@@ -77,7 +77,7 @@ pub const RELEASE: &str = env!("POSTROAD_RELEASE");
 /// The highest open file limit that the process requests.
 const OPEN_FILES: u64 = 1 << 20;
 
-/// The key under which a directory records that its node has left.
+/// The key of the record that marks a data directory's node as having left the cluster.
 const LEAVE_RECORD_KEY: &[u8] = b"left";
 
 /// A data directory that this process has locked, with everything that a node needs from it and from the host.
@@ -96,7 +96,7 @@ struct LeaveRecord {
 }
 
 /// Opens the data directory and sets up the host's clock, entropy and network. Must be called within a tokio runtime.
-/// `io_runtime` is the I/O runtime, which runs sockets and flows.
+/// `io_runtime` runs sockets and flows.
 ///
 /// # Errors
 /// Fails if the directory is locked, readable by others or corrupt, if its node has left, or on a system error.

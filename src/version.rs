@@ -1,6 +1,6 @@
-//! The version that this program announces.
+//! The version that this binary reports.
 
-/// The marker before the version in the program's file. Tests of updates find the version by it and rewrite it in a
+/// The marker before the version in the binary. Tests of updates find the version by it and rewrite it in a
 /// copy of the file, which saves a second build.
 const MARK: &[u8] = b"<postroad version>";
 

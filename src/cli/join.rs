@@ -57,7 +57,8 @@ pub struct Command {
     /// [default: relay.advertised]
     #[arg(long, value_name = "HOST:PORT", value_parser = host_port)]
     advertise: Option<String>,
-    /// Replace an existing node, which requires this release. Get the full command from postroad node re-enroll
+    /// Re-enroll as an existing node. RELEASE is the Postroad release that this host must run. Get the full command
+    /// from postroad node re-enroll
     #[arg(long, value_name = "RELEASE", conflicts_with_all = ["run", "advertise"])]
     re_enroll: Option<String>,
     /// After joining, run the node in the foreground

@@ -296,7 +296,7 @@ pub fn last_words(stderr: &[u8]) -> String {
 }
 
 /// Like [`last_words`], for a login that did not run the command. A forced command usually explains itself on stdout,
-/// such as the one with which a cloud image rejects root.
+/// such as the one that a cloud image uses to reject root.
 #[doc(hidden)]
 pub fn login_message(stdout: &[u8], stderr: &[u8]) -> String {
     // If sudo failed, the command was started, and stdout has only the output of login scripts.

@@ -21,17 +21,17 @@ pub(super) const ROUTES: &[Route] = &[
     serve(endpoint::WORKLOAD_LAST_OUTPUT.pattern, &ApiState::workload_last_output).open_to(OpenTo::Operators),
 ];
 
-/// How many parts of the log one search request reads, which is 2 MiB. The client continues with the next request.
+/// How many log chunks one search request reads (2 MiB in total). The client continues with the next request.
 const SEARCHED_CHUNKS_MAX: usize = 8;
 
-/// When a search request stops reading further parts. Another node waits one second for the response.
+/// When a search request stops reading further chunks. Another node waits one second for the response.
 const SEARCH_TIMEOUT: Duration = Duration::from_millis(200);
 
-/// When a search request has enough matches. With one more part, the response is at most twice the size of a part.
+/// When a search request has enough matches. With one more chunk, the response is at most twice the chunk size.
 const MATCH_BYTES_MAX: usize = 256 << 10;
 
-/// Reads the part at `place`, and keeps the lines that contain `text` in any case. When reading backward, it continues
-/// with earlier parts until it reaches a limit or output that is older than `since`.
+/// Reads the log chunk at `place`, and keeps the lines that contain `text`, ignoring case. When reading backward, it
+/// continues with earlier chunks until it reaches a limit or output that is older than `since`.
 async fn search(
     read: impl Fn(OutputPlace) -> TimedOutputFuture,
     place: OutputPlace,
@@ -56,7 +56,7 @@ async fn search(
         let bytes: usize = found.part.lines.iter().map(|line| line.len() + 1).sum();
         let may_continue = is_backward && bytes < MATCH_BYTES_MAX && started.elapsed() < SEARCH_TIMEOUT;
         let Some(cursor) = found.earlier.clone().filter(|_| may_continue) else { break };
-        // On an error, return the matches so far. The client gets the error when it asks for the same part.
+        // On an error, return the matches so far. The client gets the error when it asks for the same chunk.
         let Ok(Some(mut earlier)) = read(OutputPlace::Before(cursor)).await else { break };
         keep_matches(&mut earlier);
         found.part.lines.splice(..0, earlier.part.lines);
@@ -124,7 +124,7 @@ mod tests {
 
     use super::*;
 
-    /// Reads a log of 20 parts. Part N was written at time N.
+    /// Reads a log of 20 chunks. Chunk N was written at time N.
     fn read(place: OutputPlace) -> TimedOutputFuture {
         let number = if let OutputPlace::Before(cursor) = place { cursor.parse().unwrap() } else { 19_u64 };
         Box::pin(ready(Ok(Some(TimedOutput {

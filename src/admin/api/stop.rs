@@ -1,4 +1,4 @@
-//! The signal with which the API stops a node that has left its cluster.
+//! The signal that the API uses to stop a node that has left its cluster.
 
 use std::sync::Mutex;
 

@@ -175,7 +175,7 @@ impl Trace {
     }
 }
 
-/// Builds one node's part of a trace from its actors' turns and its other steps.
+/// Builds one node's spans for a trace from its actors' turns and its other steps.
 pub fn part(
     node: &str,
     turns: &[(std::sync::Arc<str>, JournalEntryView)],
@@ -233,7 +233,7 @@ fn checked(node: &str, mut part: NodeTrace) -> NodeTrace {
     part
 }
 
-/// Merges the parts from all nodes into a trace. `names` maps sender IDs such as `n3` to node names.
+/// Merges the spans from all nodes into a trace. `names` maps sender IDs such as `n3` to node names.
 pub fn trace(
     id: TraceId,
     now: WallTime,

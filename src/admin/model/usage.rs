@@ -1,7 +1,7 @@
 //! The model for a workload's usage charts: requests, errors, latency, CPU and memory over the last hour.
 //!
-//! - [`history`]: each node's history of its own counters, and its part of the page
-//! - [`merge`]: combines the parts from all nodes into the page
+//! - [`history`]: each node's history of its own counters, and the usage report built from it
+//! - [`merge`]: combines the reports from all nodes into the page
 
 pub(crate) mod history;
 pub(crate) mod merge;

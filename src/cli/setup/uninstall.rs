@@ -214,7 +214,7 @@ fn write_projects(client: &Client, hosts: &[Host], plan: &Plan<'_>) -> Result<()
 }
 
 fn release_adopted(client: &Client, plan: &Plan<'_>) -> Result<(), Failure> {
-    // The cluster does not hand back an original while another workload has a link to it.
+    // The cluster does not release an adopted container while another workload has a link to it.
     for workload in plan.released.iter().chain(&plan.stopped) {
         if plan.released.iter().any(|target| workload.spec.links.contains_key(&target.name)) {
             let mut spec = workload.spec.clone();

@@ -68,8 +68,8 @@ fn describe_failure(node: &str, failure: &Failure) -> String {
     format!("skipped a host because the request failed: {}", failure.message)
 }
 
-/// Builds one row per project and per standalone container on a node. `adopted` has the names of the originals on that
-/// node, and `taken` has the names of all workloads.
+/// Builds one row per project and per standalone container on a node. `adopted` has the names of the adopted
+/// containers on that node, and `taken` has the names of all workloads.
 fn group(node: &str, containers: &[RunningContainer], adopted: &[&str], taken: &[&str]) -> Vec<Adoptable> {
     let mut groups: BTreeMap<(&str, bool), Vec<&RunningContainer>> = BTreeMap::new();
     for container in containers {

@@ -195,7 +195,7 @@ pub(super) fn resolve(
     let node = inherited.or(node);
     settled.node.clone_from(&node);
     settled.port_warning = port_warning;
-    // An original already holds its ports, and a stopped workload does not need them yet.
+    // An adopted container already holds its ports, and a stopped workload does not need them yet.
     let is_stopped = before.and_then(|before| before.status.as_ref()).is_some_and(|status| !status.is_wanted());
     if !is_adopted && !is_stopped {
         settled.ports = requested_ports;

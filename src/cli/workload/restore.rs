@@ -176,7 +176,8 @@ impl Restore {
     }
 }
 
-/// Warns if the restore point belongs to a revision with other images, because a restore does not change the program.
+/// Warns if the restore point belongs to a revision with other images, because a restore does not roll back the
+/// application version.
 fn describe_revision(points: &RestorePoints<'_>, point: &Moment, host: &str) -> Vec<String> {
     let name = &points.status.name;
     let (Some(target), Some(current)) = (points.rollback_target(point), points.status.revision) else {

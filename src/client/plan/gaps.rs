@@ -80,7 +80,8 @@ pub(super) fn describe(
     let unknown = BTreeMap::new();
     let traits = services.unwrap_or(&unknown);
     let mut replaced = changed_services(&before.spec, new, redefined);
-    // A project publishes its ports only while it has a single node or data. An original's node always publishes them.
+    // A project publishes its ports only while it has a single node or data. The node of an adopted container
+    // always publishes them.
     let is_only_original = has_original && status.replicas.len() == 1;
     if publishes_ports(&before.spec) != publishes_ports(new) && !is_only_original {
         replaced.extend(traits.iter().filter(|(_, traits)| traits.has_ports).map(|(name, _)| name.clone()));

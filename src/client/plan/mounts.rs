@@ -162,7 +162,7 @@ pub fn settle(mounted: &Mounted, known: Known<'_>) -> Result<Settled, Failure> {
             let is_local = mount.is_relative() && wanted.state == SourceState::Open;
             settled.kept.extend(is_local.then(|| (local, mount.source.clone())));
         } else if is_needed && !settled.mounts.iter().any(has_source) {
-            // The engine would create a directory at the socket's path, and the program could not replace it.
+            // The engine would create a directory at the socket's path, and the application could not replace it.
             let may_create = declared != Some(MountKind::Host) && !is_socket(&mount.source);
             let creation = if may_create { wanted.creation.clone() } else { None };
             let wanted = WantedMount { mount: mount.clone(), state: wanted.state, creation };

@@ -40,8 +40,8 @@ const STEADY_RESPONSES: usize = 4;
 /// one step by the leader and one report.
 const SPARE_RESPONSES_MAX: usize = 16;
 
-/// How long to wait for an original to be released, in addition to the replicas' stop timeout. Even the longest lease
-/// expires sooner.
+/// How long to wait for an adopted container to be released, in addition to the replicas' stop timeout.
+/// Even the longest lease expires sooner.
 const RETURN_MAX: Duration = Duration::from_secs(90);
 
 /// Progress events during a wait.

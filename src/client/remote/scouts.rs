@@ -1,7 +1,7 @@
 //! Looks for a responsive host while the login to an earlier host is taking a long time.
 //!
 //! Behind a jump host, no timeout can distinguish a dead host from a slow jump host. The login therefore continues
-//! while *scouts* log in to the next hosts in parallel. A scout runs nothing, and leaves ssh's shared connection open
+//! while probes log in to the next hosts in parallel. A probe runs no command, and leaves ssh's shared connection open
 //! for the real login.
 
 use std::{

@@ -40,7 +40,7 @@ fn parse_trace_id(id: &str) -> Result<TraceId, Failure> {
 }
 
 impl ApiState {
-    /// Returns this node's part of a trace.
+    /// Returns the spans that this node recorded for a trace.
     pub(super) async fn steps_page(&self, call: &ApiRequest) -> ApiResult {
         let trace = parse_trace_id(call.filters().get("trace"))?;
         Ok(data(self.local_spans(trace)))
@@ -102,7 +102,7 @@ impl ApiState {
         Ok(output)
     }
 
-    /// Returns the parts from the nodes that respond in time, the unreachable nodes, and the node names by ID.
+    /// Returns the spans from the nodes that respond in time, the unreachable nodes, and the node names by ID.
     async fn collect_spans(
         &self,
         trace: TraceId,

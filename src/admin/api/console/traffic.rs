@@ -1,4 +1,4 @@
-//! Handlers for the Links, Addresses and Balancers pages, and for each node's part of them.
+//! Handlers for the Links, Addresses and Balancers pages, and for the per-node reports that they combine.
 
 use std::{
     collections::{BTreeMap, BTreeSet},

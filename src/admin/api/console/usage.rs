@@ -1,5 +1,5 @@
 //! Handlers for a workload's usage over the last hour. Every node samples its own counters, and a control node collects
-//! each node's part while someone is viewing the page.
+//! each node's usage report while someone is viewing the page.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -43,10 +43,10 @@ const READING_AGE: Duration = Duration::from_millis(900);
 /// does not record where a workload ran in the past.
 const SEARCH_INTERVAL: Duration = Duration::from_mins(5);
 
-/// An older part no longer reflects the current state. Polling 500 nodes takes less than half of this.
+/// An older report no longer reflects the current state. Polling 500 nodes takes less than half of this.
 const REPORT_AGE_MAX: Duration = Duration::from_secs(15);
 
-/// Fetches a node's part and caches it.
+/// Fetches a node's usage report and caches it.
 async fn fetch(
     context: Arc<NodeContext>,
     service: Arc<ControlService>,
@@ -140,7 +140,7 @@ impl ApiState {
         Ok(data(merge(&scope, &contributors)))
     }
 
-    /// Fetches the page from a control node, and falls back to this node's own part.
+    /// Fetches the page from a control node, and falls back to this node's own usage report.
     async fn usage_from_control(&self, call: &ApiRequest) -> ApiResult {
         let workload = workload_name(call)?;
         let filters = call.filters().only(&["on"]);
@@ -159,7 +159,7 @@ impl ApiState {
         Ok(data(Usage { only_from, ..merge(&scope, &[own]) }))
     }
 
-    /// Collects the parts from the workload's current nodes (`present`) and from any other node that has usage data.
+    /// Collects reports from the workload's current nodes (`present`) and from any other node that has usage data.
     async fn contributors(
         &self,
         state: &ClusterState,
@@ -197,7 +197,7 @@ impl ApiState {
         Ok(contributors)
     }
 
-    /// Queries `nodes`, and occasionally the rest of the cluster. Late parts appear on the next refresh.
+    /// Queries `nodes`, and occasionally the rest of the cluster. Late reports appear on the next refresh.
     async fn poll_reports(
         &self,
         state: &ClusterState,

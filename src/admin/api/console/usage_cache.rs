@@ -1,4 +1,4 @@
-//! The cache behind the workload usage charts: this node's own history, and the parts fetched from other nodes.
+//! The cache behind the workload usage charts: this node's own history, and the reports from other nodes.
 
 use std::{
     collections::BTreeMap,
@@ -15,7 +15,7 @@ use crate::model::usage::{
     history::{History, NodeUsage},
 };
 
-/// How many workloads a control node caches parts for. This is more than a few operators would have open.
+/// How many workloads a control node caches reports for. This is more than a few operators would have open.
 const VIEWED_MAX: usize = 16;
 
 #[derive(Debug, Default)]
@@ -32,7 +32,7 @@ pub(super) struct UsageCache {
 pub(super) struct ViewedWorkload {
     pub(super) survey: Survey<()>,
     pub(super) searched: Mutex<Option<MonotonicTime>>,
-    /// The last part from each node, and when it arrived. It is kept if the node becomes unreachable.
+    /// The last report from each node, and when it arrived. It is kept if the node becomes unreachable.
     pub(super) parts: Mutex<BTreeMap<NodeId, (MonotonicTime, Arc<NodeUsage>)>>,
 }
 
@@ -49,7 +49,7 @@ impl UsageCache {
         viewed
     }
 
-    /// Evicts the workloads whose parts are too old to appear on any page.
+    /// Evicts the workloads whose reports are too old to appear on any page.
     pub(super) fn forget_unviewed(&self, now: MonotonicTime) {
         lock(&self.viewed).retain(|_, (at, _)| now.duration_since(*at) < SPAN);
     }

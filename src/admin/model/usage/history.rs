@@ -87,7 +87,7 @@ pub(crate) struct NodeUsage {
 }
 
 impl NodeUsage {
-    /// Truncates a part that arrived from another node at `now`. If that node's clock is wrong, shifts the part by
+    /// Truncates a report that arrived from another node at `now`. If that node's clock is wrong, shifts the samples by
     /// whole intervals.
     pub(crate) fn checked(mut self, now: WallTime) -> Self {
         let their_newest = interval_of(self.now);
@@ -110,7 +110,7 @@ impl NodeUsage {
         self
     }
 
-    /// Whether the part has any samples from the hour before `now`.
+    /// Whether the report has any samples from the hour before `now`.
     pub(crate) fn has_data(&self, now: WallTime) -> bool {
         self.samples.last().is_some_and(|sample| now.since(sample.at) < SPAN)
     }
