@@ -33,8 +33,8 @@ pub fn check_state(state: &ClusterState) -> Result<(), String> {
     holds(state.tokens.len() <= TOKENS_REMEMBERED_MAX, || "too many tokens are remembered".to_owned())?;
     for (name, setting) in &state.settings {
         let (known, value) = setting.describe();
-        let sound = known.name == name && setting.is_valid() && value != known.default;
-        holds(sound, || format!("setting {name} is out of bounds, misnamed or its default"))?;
+        let is_consistent = known.name == name && setting.is_valid() && value != known.default;
+        holds(is_consistent, || format!("setting {name} is out of bounds, misnamed or its default"))?;
     }
     holds(state.audit.len() <= AUDIT_LINES_MAX, || "the audit has too many lines".to_owned())?;
     let ordered = state.audit.windows(2).all(|pair| pair[0].version < pair[1].version && pair[0].at <= pair[1].at);
@@ -104,13 +104,13 @@ fn links_consistent(state: &ClusterState) -> Result<(), String> {
 /// The first session that violates this.
 pub fn sessions_unique(relay: &Relay) -> Result<(), String> {
     for (node, connection) in &relay.sessions {
-        let sound =
+        let is_consistent =
             relay.connections.get(connection).is_some_and(|known| known.node == *node && known.session.is_some());
-        holds(sound, || format!("the session of {node} is of no connection of it"))?;
+        holds(is_consistent, || format!("the session of {node} is of no connection of it"))?;
     }
     for (connection, known) in &relay.connections {
-        let sound = known.session.is_none() || relay.sessions.get(&known.node) == Some(connection);
-        holds(sound, || format!("{} has a second session, connection {connection}", known.node))?;
+        let is_consistent = known.session.is_none() || relay.sessions.get(&known.node) == Some(connection);
+        holds(is_consistent, || format!("{} has a second session, connection {connection}", known.node))?;
     }
     Ok(())
 }

@@ -296,13 +296,13 @@ impl Vote<'_> {
     /// a success.
     fn count(&self, subject: usize, claims_count: &[bool], selects: impl Fn(&Ballot) -> bool) -> Count {
         let related = &self.subjects[subject].related;
-        let voice = |(number, opinion): &(usize, Opinion)| {
+        let counted_opinion = |(number, opinion): &(usize, Opinion)| {
             let prober = &self.probers[*number];
             let counts = selects(prober) && (claims_count[*number] || opinion.is_reached());
             let domain = prober.domain.filter(|domain| counts && !related.contains(domain))?;
             Some((domain, *opinion))
         };
-        let voices: Vec<(usize, Opinion)> = self.about[subject].iter().filter_map(voice).collect();
+        let voices: Vec<(usize, Opinion)> = self.about[subject].iter().filter_map(counted_opinion).collect();
         let domains = |selects: fn(Opinion) -> bool| {
             let domains = voices.iter().filter(|(_, opinion)| selects(*opinion)).map(|(domain, _)| domain);
             domains.collect_set().len()
@@ -329,15 +329,15 @@ impl Vote<'_> {
             return None;
         }
         let is_other = |other: &Ballot| other.domain != prober.domain;
-        let is_mate = |other: &Ballot| is_other(other) && other.zone == prober.zone;
+        let is_in_same_zone = |other: &Ballot| is_other(other) && other.zone == prober.zone;
         let mut outside =
             (0..self.subjects.len()).filter(|subject| self.subjects[*subject].zone != prober.zone).peekable();
-        let is_reached_by_mates = |subject: usize| {
-            let count = self.count(subject, undoubted, is_mate);
+        let is_reached_from_zone = |subject: usize| {
+            let count = self.count(subject, undoubted, is_in_same_zone);
             2 * count.steady > count.voices
         };
         // The probers of a zone that is cut off agree with each other, so they are compared with probers outside it.
-        let zone_is_open = outside.peek().is_none() || outside.any(is_reached_by_mates);
+        let zone_is_open = outside.peek().is_none() || outside.any(is_reached_from_zone);
         let is_peer = |other: &Ballot| is_other(other) && (other.zone == prober.zone) == zone_is_open;
         let is_reached_by_peers = |subject: usize| {
             let count = self.count(subject, undoubted, is_peer);
@@ -391,19 +391,19 @@ impl Vote<'_> {
     /// reaches the server again. Missing reports and leader changes do not clear it (MH-22).
     fn accusers(&self, number: usize, claims_count: &[bool]) -> Vec<(Group, Count)> {
         let subject = &self.subjects[number];
-        let enough_heard = self.count(number, claims_count, |_| true).voices >= self.rules.quorum;
+        let has_enough_votes = self.count(number, claims_count, |_| true).voices >= self.rules.quorum;
         let zones = self.probers.iter().filter_map(|prober| prober.zone).map(Group::Zone);
         let groups: BTreeSet<Group> =
             zones.chain([Group::Everyone]).chain(subject.accusers.iter().copied()).collect_set();
-        let accuses = |group: Group| {
+        let votes_down = |group: Group| {
             let quorum = if group == Group::Everyone { self.rules.quorum } else { self.rules.zone_quorum };
             let count = self.count(number, claims_count, |prober| group.has(prober));
             let agrees = count.missing >= quorum && count.missing > self.rules.outweigh * count.reaching;
-            let insists = count.reaching == 0 && subject.accusers.contains(&group);
+            let keeps_down_vote = count.reaching == 0 && subject.accusers.contains(&group);
             let pair_agrees = group == Group::Everyone && self.pair_agrees(number, claims_count, count);
-            (enough_heard && agrees || pair_agrees || insists).then_some((group, count))
+            (has_enough_votes && agrees || pair_agrees || keeps_down_vote).then_some((group, count))
         };
-        groups.into_iter().filter_map(accuses).collect()
+        groups.into_iter().filter_map(votes_down).collect()
     }
 
     /// Whether there are only two votes and both say that the server is unreachable. No third prober can contradict

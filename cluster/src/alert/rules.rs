@@ -49,9 +49,11 @@ fn evict_excess(alerts: &mut BTreeMap<String, OpenAlert>, problem: &Problem) -> 
     if !is_node_full && alerts.len() < OPEN_MAX {
         return true;
     }
-    let rivals = alerts.iter().filter(|(_, open)| !is_node_full || has_same_reporter(open));
-    let mildest = rivals.min_by_key(|(_, open)| open.problem.severity);
-    let Some((key, _)) = mildest.filter(|(_, open)| open.problem.severity < problem.severity) else { return false };
+    let eviction_candidates = alerts.iter().filter(|(_, open)| !is_node_full || has_same_reporter(open));
+    let least_severe = eviction_candidates.min_by_key(|(_, open)| open.problem.severity);
+    let Some((key, _)) = least_severe.filter(|(_, open)| open.problem.severity < problem.severity) else {
+        return false;
+    };
     let key = key.clone();
     alerts.remove(&key);
     true

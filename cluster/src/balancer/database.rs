@@ -189,11 +189,11 @@ impl DatabaseBalancer {
         let facts = self.facts(now);
         let kept = self.listed.iter().filter_map(|(node, listed)| {
             let evidence = self.evidence.get(node)?;
-            let stranger =
+            let has_wrong_identity =
                 evidence.answer.as_ref().is_some_and(|(_, answer)| facts.check_identity(node, answer).is_err());
             let before = || self.memory.nodes.get(node).filter(|kept| kept.listed == *listed).cloned();
             let is_chosen = self.routing.write.as_ref().is_ok_and(|target| target.node == *node);
-            let kept = if stranger { before() } else { NodeMemory::new(listed, evidence, is_chosen) };
+            let kept = if has_wrong_identity { before() } else { NodeMemory::new(listed, evidence, is_chosen) };
             Some((node.clone(), kept?))
         });
         let nodes = kept.collect_map();
@@ -209,7 +209,7 @@ impl DatabaseBalancer {
     fn on_probe_result(&mut self, now: MonotonicTime, node: &str, outcome: ProbeResult) {
         let facts = self.facts(now);
         let known = facts.valid_response(node).is_ok();
-        let ours = outcome.as_ref().is_ok_and(|answer| facts.check_identity(node, answer).is_ok());
+        let has_expected_identity = outcome.as_ref().is_ok_and(|answer| facts.check_identity(node, answer).is_ok());
         let is_behind = outcome.is_err()
             && matches!(
                 facts.check_reads(node, self.routing.write.as_ref().ok()),
@@ -222,7 +222,7 @@ impl DatabaseBalancer {
                 if answer.gaps.epoch {
                     answer.epoch = evidence.epoch_max;
                 }
-                if ours {
+                if has_expected_identity {
                     evidence.epoch_max = evidence.epoch_max.max(answer.epoch);
                 }
                 evidence.failures = 0;
@@ -450,7 +450,7 @@ impl Behavior for DatabaseBalancer {
                     let before = self.routed_primary();
                     if self.decide(now, effects) {
                         self.leave_primary(now, before, effects);
-                    } else if self.is_doubt_settled(&node, was_starting) {
+                    } else if self.is_uncertain_primary_resolved(&node, was_starting) {
                         self.close_writes(effects);
                     }
                 }

@@ -150,8 +150,8 @@ impl Parser {
     /// total is at most [`PROXY_HEADER_BYTES_MAX`].
     #[must_use]
     pub fn wanted(&self) -> usize {
-        let whole = if self.bytes.len() < FIXED_BYTES { FIXED_BYTES } else { FIXED_BYTES + self.length() };
-        whole.saturating_sub(self.bytes.len())
+        let total_bytes = if self.bytes.len() < FIXED_BYTES { FIXED_BYTES } else { FIXED_BYTES + self.length() };
+        total_bytes.saturating_sub(self.bytes.len())
     }
 
     /// Consumes at most [`Parser::wanted`] bytes, and returns `None` while more are needed. Extra bytes do not belong

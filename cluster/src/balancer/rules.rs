@@ -185,8 +185,10 @@ pub(super) fn check(records: &Records, cluster: &dyn ClusterInfo) -> Result<(), 
     holds(records.len() <= BALANCERS_MAX, || "there are too many balancers".to_owned())?;
     for (name, record) in records {
         let spec = &record.spec;
-        let led = (1..=NODES_MAX).contains(&spec.databases.len());
-        holds(led && !spec.on.is_empty(), || format!("balancer {name} has no database node, or runs on no node"))?;
+        let is_database_count_valid = (1..=NODES_MAX).contains(&spec.databases.len());
+        holds(is_database_count_valid && !spec.on.is_empty(), || {
+            format!("balancer {name} has no database node, or runs on no node")
+        })?;
         for (database, address) in &spec.databases {
             check_node_id(database).map_err(|wrong| format!("balancer {name}: {database:?} {wrong}"))?;
             host_and_port("the database node's address", address).map_err(|refusal| refusal.to_string())?;

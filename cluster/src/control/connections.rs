@@ -185,9 +185,9 @@ impl ControlConnections {
     /// enough, because a compromised one could then shut down every node.
     fn is_removed(&self) -> bool {
         let others = self.nodes.iter().filter(|(node, _)| **node != self.me);
-        let disowning = others.clone().filter(|(_, other)| other.disowns).count();
+        let reporting_removal = others.clone().filter(|(_, other)| other.disowns).count();
         let others = others.count();
-        disowning * 2 > others
+        reporting_removal * 2 > others
     }
 
     fn failed(&mut self, turn: Turn, node: NodeId, reason: String, removed: bool, effects: &mut Vec<Effect>) {

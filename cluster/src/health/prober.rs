@@ -180,10 +180,10 @@ impl ProbedServer {
         (self.target.is_own && (self.has_answered || earlier && is_down)).then_some(!is_down)
     }
 
-    /// `room` is the number of addresses that still fit in the node's report.
-    fn report(&self, earlier: bool, room: &mut usize) -> Option<ProbeReport> {
-        let left = room.checked_sub(self.addresses.len());
-        *room = left.unwrap_or(*room);
+    /// `remaining_addresses` is the number of addresses that still fit in the node's report.
+    fn report(&self, earlier: bool, remaining_addresses: &mut usize) -> Option<ProbeReport> {
+        let left = remaining_addresses.checked_sub(self.addresses.len());
+        *remaining_addresses = left.unwrap_or(*remaining_addresses);
         Some(ProbeReport {
             changed: self.target.changed,
             count: self.count,
@@ -209,9 +209,9 @@ impl Prober {
             return HealthReport::default();
         }
         let fresh = Rules::every(self.period).fresh;
-        let mut room = ADDRESSES_PER_REPORT_MAX;
+        let mut remaining_addresses = ADDRESSES_PER_REPORT_MAX;
         let probes = self.servers.iter().filter_map(|(name, server)| {
-            Some((name.clone(), server.report(self.answered.contains_key(name), &mut room)?))
+            Some((name.clone(), server.report(self.answered.contains_key(name), &mut remaining_addresses)?))
         });
         HealthReport {
             run: self.run,
@@ -292,10 +292,10 @@ impl Prober {
         }
         let known = self.answered.get(&name);
         let knows_front = known.is_some_and(|known| known.front == server.target.front);
-        let front_answers = outcome.as_ref().is_ok_and(|success| success.front == Some(Ok(())));
+        let front_responds = outcome.as_ref().is_ok_and(|success| success.front == Some(Ok(())));
         server.record_result(if knows_front { outcome.and_then(apply_public_probe) } else { outcome });
-        if server.target.is_own && server.has_answered && (known.is_none() || front_answers && !knows_front) {
-            let front = if front_answers { server.target.front.clone() } else { None };
+        if server.target.is_own && server.has_answered && (known.is_none() || front_responds && !knows_front) {
+            let front = if front_responds { server.target.front.clone() } else { None };
             self.answered.insert(name.clone(), Target { front, ..server.target.clone() });
             effects.push(Effect::Remember { answered: self.answered.clone() });
         }

@@ -232,8 +232,8 @@ pub(super) fn view(records: &HealthRecords, node: NodeId, cluster: &dyn ClusterI
 fn public_address(spec: &ServerSpec) -> Option<String> {
     let address = spec.address.as_ref()?;
     let local = spec.local.as_ref()?;
-    let is_apart = address.rsplit(':').next() != local.rsplit(':').next();
-    (is_apart && spec.probe.protocol != Protocol::Relay).then(|| address.clone())
+    let has_different_port = address.rsplit(':').next() != local.rsplit(':').next();
+    (has_different_port && spec.probe.protocol != Protocol::Relay).then(|| address.clone())
 }
 
 /// Returns the probe for a node's own service. It connects to the local address but uses the client-facing name, which

@@ -199,9 +199,10 @@ impl Table {
         let mut errors = Vec::new();
         let mut addresses = BTreeMap::new();
         for (name, relay) in &self.relays {
-            let twin =
-                addresses.insert(&relay.address, name).map(|twin| ("address", format!("is already used by {twin}")));
-            let found = relay.errors().chain(twin);
+            let duplicate = addresses
+                .insert(&relay.address, name)
+                .map(|duplicate| ("address", format!("is already used by {duplicate}")));
+            let found = relay.errors().chain(duplicate);
             errors.extend(found.map(|(key, message)| TableError::new(&["relays", name.as_str(), key], message)));
         }
         errors

@@ -115,10 +115,10 @@ impl AdmissionCache {
     /// Returns the next batch to request. Nothing is requested before the second flow, or while more than half of the
     /// last batch remains.
     fn order(&mut self, now: MonotonicTime, link: LinkId) -> Option<AdmissionRequest> {
-        let room =
+        let free_capacity =
             ADMISSION_CACHE_MAX.saturating_sub(self.0.values().map(|admissions| admissions.tunnel_count(now)).sum());
         let admissions = self.0.get_mut(&link)?;
-        let tunnels = admissions.expected_flows(now).min(ADMISSION_BATCH_MAX).min(room);
+        let tunnels = admissions.expected_flows(now).min(ADMISSION_BATCH_MAX).min(free_capacity);
         if admissions.opened < 2
             || tunnels == 0
             || admissions.next_request_at > now

@@ -460,8 +460,8 @@ impl Circuit {
         self.sequence += 1;
         // The acknowledgement of a single message is delayed, so every such message triggers a check. The check must be
         // cheap.
-        let may_be_bare = round.is_some() || (self.failure_detector.checks > 0 && !self.has_large_packets);
-        let bytes = channel.send(now, self.sequence, self.packet_bytes, round, may_be_bare);
+        let may_skip_padding = round.is_some() || (self.failure_detector.checks > 0 && !self.has_large_packets);
+        let bytes = channel.send(now, self.sequence, self.packet_bytes, round, may_skip_padding);
         effects.push(Effect::Probe { relay, sequence: self.sequence, bytes });
     }
 

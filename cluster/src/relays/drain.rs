@@ -177,9 +177,9 @@ mod tests {
     }
 
     /// A report with a snapshot version and the load on relay 9.
-    struct Said(Version, RelayLoad);
+    struct FakeReport(Version, RelayLoad);
 
-    impl LoadReport for Said {
+    impl LoadReport for FakeReport {
         fn snapshot(&self) -> Version {
             self.0
         }
@@ -189,9 +189,9 @@ mod tests {
         }
     }
 
-    fn reports(list: &[(u64, u64, u64)]) -> BTreeMap<NodeId, Said> {
+    fn reports(list: &[(u64, u64, u64)]) -> BTreeMap<NodeId, FakeReport> {
         let report = |&(node, version, flows): &(u64, u64, u64)| {
-            (NodeId(node), Said(Version(version), RelayLoad { circuits: u64::from(flows > 0), flows }))
+            (NodeId(node), FakeReport(Version(version), RelayLoad { circuits: u64::from(flows > 0), flows }))
         };
         list.iter().map(report).collect()
     }

@@ -189,15 +189,15 @@ impl From<GrantRefusal> for Refusal {
 ///
 /// Returns the first mismatch.
 pub fn check(grant: &Grant, wanted: &GrantCheck<'_>) -> Result<(), GrantRefusal> {
-    let unfit = |fits: bool, refusal: GrantRefusal| if fits { Ok(()) } else { Err(refusal) };
-    unfit(grant.cluster == *wanted.cluster, GrantRefusal::Cluster)?;
-    unfit(grant.link == wanted.link, GrantRefusal::Link { granted: grant.link })?;
-    unfit(grant.right == wanted.right, GrantRefusal::Right { granted: grant.right })?;
-    unfit(grant.holder == wanted.holder, GrantRefusal::Holder { granted: grant.holder })?;
-    unfit(grant.generation == wanted.generation, GrantRefusal::Generation { granted: grant.generation })?;
-    unfit(grant.target == wanted.target, GrantRefusal::Target { granted: grant.target })?;
-    unfit(grant.issued <= wanted.now.after(CERTIFICATE_EARLY), GrantRefusal::Early)?;
-    unfit(wanted.now < grant.expires, GrantRefusal::Expired)
+    let require = |fits: bool, refusal: GrantRefusal| if fits { Ok(()) } else { Err(refusal) };
+    require(grant.cluster == *wanted.cluster, GrantRefusal::Cluster)?;
+    require(grant.link == wanted.link, GrantRefusal::Link { granted: grant.link })?;
+    require(grant.right == wanted.right, GrantRefusal::Right { granted: grant.right })?;
+    require(grant.holder == wanted.holder, GrantRefusal::Holder { granted: grant.holder })?;
+    require(grant.generation == wanted.generation, GrantRefusal::Generation { granted: grant.generation })?;
+    require(grant.target == wanted.target, GrantRefusal::Target { granted: grant.target })?;
+    require(grant.issued <= wanted.now.after(CERTIFICATE_EARLY), GrantRefusal::Early)?;
+    require(wanted.now < grant.expires, GrantRefusal::Expired)
 }
 
 #[cfg(test)]

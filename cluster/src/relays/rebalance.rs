@@ -74,8 +74,8 @@ impl RelayTopology {
     fn stable_round_trip_us(&self, circuit: &CircuitLoad, relay: NodeId) -> Option<u64> {
         let to = self.round_trip_us(circuit, relay)?;
         let nearest = self.usable.iter().filter_map(|other| self.round_trip_us(circuit, *other)).min()?;
-        let bearable = (to * u64::from(NEARER_PERCENT) / 100).max(Duration::as_micros(&NEARER_DURATION) as u64);
-        (to < nearest + bearable).then_some(to)
+        let tolerated = (to * u64::from(NEARER_PERCENT) / 100).max(Duration::as_micros(&NEARER_DURATION) as u64);
+        (to < nearest + tolerated).then_some(to)
     }
 }
 

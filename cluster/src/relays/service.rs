@@ -231,7 +231,7 @@ impl Behavior for Relay {
             Event::Grace { ms } => self.grace = Duration::from_millis(ms),
         }
         self.record_ended_sessions(turn.now);
-        self.sweep_in_time(turn.now, effects);
+        self.schedule_sweep(turn.now, effects);
     }
 }
 

@@ -229,8 +229,8 @@ impl TcpFallback {
     /// Switches to TCP. If UDP recovered only recently, the probe interval doubles.
     fn give_up_udp(&mut self, now: MonotonicTime) -> Effect {
         let flaps = self.returned.is_some_and(|at| now.duration_since(at) < UDP_FLAPS_WITHIN);
-        let longer = if flaps { self.probe_interval * 2 } else { UDP_PROBE_INTERVAL_MIN };
-        self.probe_interval = longer.min(UDP_PROBE_INTERVAL_MAX);
+        let next_interval = if flaps { self.probe_interval * 2 } else { UDP_PROBE_INTERVAL_MIN };
+        self.probe_interval = next_interval.min(UDP_PROBE_INTERVAL_MAX);
         self.blocked.get_or_insert(Blocked { since: now, tcp_answered: None });
         self.unanswered = None;
         self.is_suspected = false;

@@ -97,9 +97,9 @@ impl ClusterState {
         let count = audit.iter().filter(|line| meant(self, line.by)).count();
         let mut surplus = (count + 1).saturating_sub(max);
         audit.retain(|line| {
-            let goes = surplus > 0 && meant(self, line.by);
-            surplus -= usize::from(goes);
-            !goes
+            let should_evict = surplus > 0 && meant(self, line.by);
+            surplus -= usize::from(should_evict);
+            !should_evict
         });
         self.audit = audit;
     }

@@ -14,9 +14,9 @@ use crate::{
 #[derive(Clone, Debug, Default)]
 pub struct Changes {
     lease: Version,
-    everybody: Version,
+    all_nodes: Version,
     relays: Version,
-    /// Only those that are newer than `everybody`.
+    /// Only those that are newer than `all_nodes`.
     nodes: BTreeMap<NodeId, Version>,
 }
 
@@ -64,7 +64,7 @@ impl Changes {
     /// The changes for a state whose history is unknown.
     #[must_use]
     pub fn unknown_until(version: Version) -> Self {
-        Self { lease: version, everybody: version, ..Self::default() }
+        Self { lease: version, all_nodes: version, ..Self::default() }
     }
 
     /// Applies a command like [`ClusterState::apply`], and records which nodes it affects.
@@ -90,7 +90,7 @@ impl Changes {
                 self.nodes.extend(nodes.into_iter().map(|node| (node, version)));
             }
             AffectedNodes::All => {
-                self.everybody = version;
+                self.all_nodes = version;
                 self.nodes.clear();
             }
         }
@@ -101,7 +101,7 @@ impl Changes {
     #[must_use]
     pub fn of(&self, state: &ClusterState, node: NodeId) -> LastChanges {
         let is_relay = state.nodes.get(&node).is_some_and(|record| record.roles.contains(&Role::Relay));
-        let own = self.nodes.get(&node).copied().unwrap_or(self.everybody);
+        let own = self.nodes.get(&node).copied().unwrap_or(self.all_nodes);
         LastChanges { content: if is_relay { own.max(self.relays) } else { own }, lease: self.lease }
     }
 }

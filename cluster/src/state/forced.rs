@@ -64,7 +64,7 @@ impl ClusterState {
         let was_control = self.counts_as_control(node);
         let mut changes = self.remove_from_links(entry, node);
         for hooks in hooks_by_stage() {
-            changes.append(&mut hooks.take_node_off(self, entry, node));
+            changes.append(&mut hooks.remove_node_dependents(self, entry, node));
         }
         self.nodes.remove(&node);
         self.issuers.remove(&node);
@@ -80,7 +80,7 @@ impl ClusterState {
     /// The routes of other consumers keep their generation, so their flows continue.
     fn remove_from_links(&mut self, entry: Entry, node: NodeId) -> Vec<SideEffect> {
         let mut changes = Vec::new();
-        let mut useless = Vec::new();
+        let mut unusable_links = Vec::new();
         let end = |node: NodeId, address: &str| {
             format!("{}={address}", self.nodes.get(&node).map_or("?", |record| record.name.as_str()))
         };
@@ -93,12 +93,12 @@ impl ClusterState {
                 let from = some(listen.iter().map(|listen| end(node, listen)).chain(others));
                 let to = end(spec.target, &spec.target_address);
                 changes.push(SideEffect::new(Impact::Removed, format!("link {name} from {from} to {to} is removed")));
-                useless.push(*link);
+                unusable_links.push(*link);
             } else if listen.is_some() {
                 changes.push(SideEffect::minor(format!("link {name} has one consumer less")));
             }
         }
-        for link in useless {
+        for link in unusable_links {
             self.drop_link(entry, link);
         }
         changes

@@ -42,7 +42,7 @@ pub(super) trait Hooks {
     fn note_known_to(&self, state: &ClusterState, node: NodeId, known: &mut ForcedRemoval);
 
     /// Removes everything that depends on a node, and returns the side effects. The node is still in the state.
-    fn take_node_off(&self, state: &mut ClusterState, entry: Entry, node: NodeId) -> Vec<SideEffect>;
+    fn remove_node_dependents(&self, state: &mut ClusterState, entry: Entry, node: NodeId) -> Vec<SideEffect>;
 
     /// Transfers a lost control node's assignments to its successor. Returns whether anything depends on the lost node.
     fn replace_node(&self, state: &mut ClusterState, lost: NodeId, name: &Name, successor: NodeId) -> bool;

@@ -38,9 +38,9 @@ impl ClusterState {
     /// - `LEVEL_UNSUPPORTED` if the command introduces a level that this release cannot write.
     pub fn level_for(&self, command: &Command) -> Result<Level, Refusal> {
         self.require_level(command.action.needs_level())?;
-        let brought = command.action.brings_level();
-        check_known(brought)?;
-        let level = self.level.max(brought);
+        let introduced_level = command.action.brings_level();
+        check_known(introduced_level)?;
+        let level = self.level.max(introduced_level);
         // A field of a later level would be left out of the entry, and only this node would apply it.
         if level < Level::NEWEST && !codec::fits(level, command) {
             let needed = Level::NEWEST.and_below().take_while(|higher| codec::fits(*higher, command)).last();

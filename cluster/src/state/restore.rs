@@ -56,7 +56,7 @@ impl ClusterState {
         let is_control = |_: &NodeId, record: &mut NodeRecord| record.roles.contains(&Role::Control);
         let lost: BTreeMap<NodeId, NodeRecord> = self.nodes.extract_if(.., is_control).collect_map();
         let predecessor = predecessor(&lost, &first);
-        let hint = take_a_lost_place(&lost);
+        let hint = lost_node_hint(&lost);
         let mut restore = Restore {
             node,
             at: entry.at,
@@ -137,7 +137,7 @@ impl ClusterState {
     }
 }
 
-fn take_a_lost_place(lost: &BTreeMap<NodeId, NodeRecord>) -> String {
+fn lost_node_hint(lost: &BTreeMap<NodeId, NodeRecord>) -> String {
     let names: Vec<String> = lost.values().map(|record| format!("--name {}", record.name)).collect();
     format!(
         "Restore on a host that is not a node yet, either with a new name or as the replacement for a lost control \

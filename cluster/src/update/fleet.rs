@@ -205,8 +205,9 @@ impl Fleet {
                     "the lease of {workload} would lose a second vote; waiting for {missing} to vote"
                 ));
             }
-            let is_away = |other: &NodeId| self.members.get(other).is_some_and(|member| member.seen.is_none());
-            let away = self.names(lease.candidates.iter().copied().filter(|node| is_away(node) && !is_skipped(*node)));
+            let is_unreachable = |other: &NodeId| self.members.get(other).is_some_and(|member| member.seen.is_none());
+            let away =
+                self.names(lease.candidates.iter().copied().filter(|node| is_unreachable(node) && !is_skipped(*node)));
             (!away.is_empty())
                 .then(|| format!("the lease of {workload} lacks a candidate; waiting for {away} to report"))
         })
@@ -221,7 +222,7 @@ impl Fleet {
         if others.is_empty() {
             return Some("no other relay is ready and connected".to_owned());
         }
-        let parted = self.disconnected_pair(relay, &others);
+        let disconnected = self.disconnected_pair(relay, &others);
         others.retain(|(_, member)| !is_local || member.kind == Kind::Relay);
         let is_stranded = |member: &Member| {
             member.seen.as_ref().is_some_and(|seen| seen.uses.contains(&relay))
@@ -229,7 +230,7 @@ impl Fleet {
         };
         let stranded = self.names(self.present().filter(|(_, member)| is_stranded(member)).map(|(node, _)| node));
         let shortfall = if is_local { "no relay off the control nodes" } else { "no other relay" };
-        (!stranded.is_empty()).then(|| format!("{shortfall} is reachable from {stranded}")).or(parted)
+        (!stranded.is_empty()).then(|| format!("{shortfall} is reachable from {stranded}")).or(disconnected)
     }
 
     /// Describes two nodes that have flows on `relay` and cannot both reach any of the `others`.

@@ -200,9 +200,9 @@ pub(super) fn restore(run: &mut Run, entry: Entry, force: bool, cluster: &dyn Cl
         return Ok(Applied::Unchanged);
     }
     check_idle(run, cluster)?;
-    let has_risen = cluster.check_level(run.level_before.next()).is_ok();
-    if run.is_confirmed || has_risen {
-        let why = if has_risen { "the format level has since been raised" } else { "it was confirmed" };
+    let is_level_raised = cluster.check_level(run.level_before.next()).is_ok();
+    if run.is_confirmed || is_level_raised {
+        let why = if is_level_raised { "the format level has since been raised" } else { "it was confirmed" };
         let found = format!("{} cannot be rolled back: {why}", run.title());
         return Err(Refusal::new(code::UPDATE_FINAL, found, "Install a later release: postroad update start ARCHIVE"));
     }

@@ -70,11 +70,12 @@ pub fn opinion(probes: &[Probe], times_hidden: usize, rules: &Rules) -> Option<O
         }
     }
     // A single failed probe after a success is ignored.
-    let is_hiccup = failures == 1 && probes.iter().rev().nth(1).is_some_and(|probe| probe.age <= 2 * rules.fresh);
+    let is_isolated_failure =
+        failures == 1 && probes.iter().rev().nth(1).is_some_and(|probe| probe.age <= 2 * rules.fresh);
     let is_steady = probes.iter().all(|probe| probe.answered || probe.age > rules.fresh);
     Some(if is_claim {
         Opinion::Missed
-    } else if !newest.answered && !is_hiccup {
+    } else if !newest.answered && !is_isolated_failure {
         Opinion::Unsure
     } else if is_steady {
         Opinion::Reached
@@ -88,11 +89,11 @@ pub fn opinion(probes: &[Probe], times_hidden: usize, rules: &Rules) -> Option<O
 pub fn is_lossy(probes: impl IntoIterator<Item = bool>) -> bool {
     let mut failures = 0;
     let mut runs = 0;
-    let mut was_answered = true;
+    let mut was_successful = true;
     for answered in probes {
         failures += usize::from(!answered);
-        runs += usize::from(was_answered && !answered);
-        was_answered = answered;
+        runs += usize::from(was_successful && !answered);
+        was_successful = answered;
     }
     failures >= LOSSY_FAILURES && runs >= 2
 }

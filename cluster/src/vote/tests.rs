@@ -285,13 +285,13 @@ fn block_is_lifted_if_the_checker_is_suspended_but_not_if_it_is_unresponsive() {
 // The result does not depend on the order of the servers, and one prober alone never hides a server.
 #[test]
 fn single_prober_can_never_hide_a_server() {
-    const SAID: [Opinion; 2] = [Opinion::Missed, Opinion::Reached];
+    const OPINIONS: [Opinion; 2] = [Opinion::Missed, Opinion::Reached];
     for zones in [[0, 0, 0, 0], [0, 0, 1, 1], [0, 1, 2, 3]] {
         for pattern in 0_u32..1 << 12 {
             let mut mesh = Mesh::new(&zones);
             let cells = mesh.probers.iter_mut().flat_map(|prober| &mut prober.opinions);
             for (bit, (_, opinion)) in cells.enumerate() {
-                *opinion = SAID[(pattern >> bit & 1) as usize];
+                *opinion = OPINIONS[(pattern >> bit & 1) as usize];
             }
             let hidden = mesh.hidden();
             for subject in &hidden {

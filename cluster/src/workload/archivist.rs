@@ -105,7 +105,7 @@ impl Behavior for Archivist {
 
     fn on(&mut self, turn: Turn, event: Event, effects: &mut Vec<Effect>) {
         let report_before = self.report.clone();
-        let trouble_before = self.trouble.clone();
+        let previous_error = self.trouble.clone();
         match event {
             Event::ViewChanged { errand, released } => self.replace_view(turn.now, errand, released),
             Event::Progressed { state } => self.record_state(state),
@@ -114,7 +114,7 @@ impl Behavior for Archivist {
             Event::Timer => {}
         }
         self.advance(turn.now, effects);
-        if self.report != report_before || self.trouble != trouble_before {
+        if self.report != report_before || self.trouble != previous_error {
             effects.push(Effect::Publish { report: self.report.clone(), trouble: self.trouble.clone() });
         }
     }

@@ -232,9 +232,9 @@ impl Preparer {
         let had_engine = self.findings.has_engine();
         let Some(scheduled) = self.schedule.iter_mut().find(|scheduled| scheduled.job == *job) else { return };
         scheduled.plan(now, &outcome, order);
-        let doubts_engine = had_engine && *job != Job::Engine && matches!(outcome, Outcome::Delayed { .. });
+        let should_recheck_engine = had_engine && *job != Job::Engine && matches!(outcome, Outcome::Delayed { .. });
         self.findings.record_outcome(job, outcome);
-        if doubts_engine {
+        if should_recheck_engine {
             self.expedite(now, |job| *job == Job::Engine);
         } else if !had_engine && self.findings.has_engine() {
             self.expedite(now, |job| *job != Job::Engine);
@@ -253,7 +253,7 @@ impl Preparer {
             return false;
         }
         let of_workloads = self.under_way.iter().filter(|(job, _)| job.workload().is_some());
-        let alike = of_workloads.filter(|(_, pulls)| *pulls == scheduled.must_pull).count();
+        let same_kind_count = of_workloads.filter(|(_, pulls)| *pulls == scheduled.must_pull).count();
         let has_engine = self.findings.has_engine();
         match &scheduled.job {
             Job::Engine => true,
@@ -261,11 +261,11 @@ impl Preparer {
             // Do not pull during a cleanup. If the cleanup started before this image was needed, it would remove the
             // image.
             Job::Revision { .. } if scheduled.must_pull => {
-                has_engine && alike < PULLS_MAX && self.under_way.iter().all(|(job, _)| *job != Job::CleanUp)
+                has_engine && same_kind_count < PULLS_MAX && self.under_way.iter().all(|(job, _)| *job != Job::CleanUp)
             }
-            Job::Revision { .. } => has_engine && alike < INSPECTIONS_MAX,
+            Job::Revision { .. } => has_engine && same_kind_count < INSPECTIONS_MAX,
             Job::Original { workload, .. } => {
-                alike < INSPECTIONS_MAX && self.may_maintain(workload, self.order(&scheduled.job))
+                same_kind_count < INSPECTIONS_MAX && self.may_maintain(workload, self.order(&scheduled.job))
             }
         }
     }

@@ -13,7 +13,7 @@ use crate::alert::{
 
 /// The code of the problem that alerts without the usual delay, because it has already persisted by the time it is
 /// first reported. A leader whose own worker keeps exiting would never get through the delay.
-const HAS_LASTED: &str = "WORKER_RESTARTS";
+const UNDELAYED_CODE: &str = "WORKER_RESTARTS";
 
 /// Recently observed problems.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -87,13 +87,13 @@ impl Observations {
     /// Returns the current problems that have lasted for `after` in total, most severe first. Each gets the highest
     /// severity that it has had for that long.
     pub(super) fn persistent_problems(&self, after: Duration) -> Vec<Problem> {
-        let lasting = |observation: &Observation| {
-            let after = if observation.problem.code == HAS_LASTED { Duration::ZERO } else { after };
-            let is_lasting = |level: &Level| level.seen == self.last && level.lasted >= after;
-            let (severity, _) = observation.levels.iter().rev().find(|(_, level)| is_lasting(level))?;
+        let if_persistent = |observation: &Observation| {
+            let after = if observation.problem.code == UNDELAYED_CODE { Duration::ZERO } else { after };
+            let is_persistent = |level: &Level| level.seen == self.last && level.lasted >= after;
+            let (severity, _) = observation.levels.iter().rev().find(|(_, level)| is_persistent(level))?;
             Some(Problem { severity: *severity, ..observation.problem.clone() })
         };
-        let mut found: Vec<Problem> = self.seen.values().filter_map(lasting).collect();
+        let mut found: Vec<Problem> = self.seen.values().filter_map(if_persistent).collect();
         found.stable_sort_by(|one, other| other.severity.cmp(&one.severity).then(one.since.cmp(&other.since)));
         found
     }

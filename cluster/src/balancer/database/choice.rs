@@ -365,10 +365,10 @@ fn galera_writer(nodes: &[(&String, &ProbeAnswer)]) -> Option<Target> {
     // Partitions that were bootstrapped separately share the cluster id, so only their sizes distinguish them. An
     // arbitrator can make a partition look complete, so the writer itself must also see a majority. It need not see all
     // members, because its response may predate a join.
-    let is_one = members.windows(2).all(|pair| pair[0].cluster == pair[1].cluster)
+    let is_single_cluster = members.windows(2).all(|pair| pair[0].cluster == pair[1].cluster)
         && members.iter().any(|member| member.size >= count)
         && members[first].size > count / 2;
-    is_one.then(|| target(node, answer))
+    is_single_cluster.then(|| target(node, answer))
 }
 
 fn target(node: &str, answer: &ProbeAnswer) -> Target {

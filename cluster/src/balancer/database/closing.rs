@@ -20,7 +20,7 @@ impl DatabaseBalancer {
 
     /// Whether the latest probe, which checked `node`, established the primary's state after this balancer was stalled.
     /// `was_starting` is true if some initial probes were still outstanding before that probe.
-    pub(super) fn is_doubt_settled(&self, node: &str, was_starting: bool) -> bool {
+    pub(super) fn is_uncertain_primary_resolved(&self, node: &str, was_starting: bool) -> bool {
         if !self.unheard.is_empty() {
             return false;
         }

@@ -403,7 +403,7 @@ fn reads_go_to_streaming_replicas_within_lag_and_connection_limits() {
         |bytes: u64| ProbeAnswer { position: Some(Position::bytes(1_000 - bytes)), ..answer("b", Role::Secondary, 1) };
     let limit = |max_lag_bytes| Settings { max_lag_bytes, ..Settings::default() };
     let full = |connections| ProbeAnswer { connections, ..answer("b", Role::Secondary, 1) };
-    let dumb = ProbeAnswer { position: None, ..answer("b", Role::Secondary, 1) };
+    let without_position = ProbeAnswer { position: None, ..answer("b", Role::Secondary, 1) };
     let none = answer("b", Role::None, 0);
     let table: Vec<(&str, Settings, ProbeAnswer, Result<(), &str>)> = vec![
         ("streams and keeps up", Settings::default(), far(0), Ok(())),
@@ -411,8 +411,13 @@ fn reads_go_to_streaming_replicas_within_lag_and_connection_limits() {
         ("over the limit", limit(998), far(999), Err("it is 999 bytes and 0.0 s behind")),
         ("six connections left", Settings::default(), full(94), Ok(())),
         ("only the reserve left", Settings::default(), full(95), Err("95 of its 100 connections are in use")),
-        ("no position reported", Settings::default(), dumb.clone(), Err("its lag is unknown, and a lag limit is set")),
-        ("no position reported and no limit set", no_limit, dumb, Ok(())),
+        (
+            "no position reported",
+            Settings::default(),
+            without_position.clone(),
+            Err("its lag is unknown, and a lag limit is set"),
+        ),
+        ("no position reported and no limit set", no_limit, without_position, Ok(())),
         ("outside", with_primary, none, Err("it is not part of the same cluster as the other nodes")),
     ];
     for (case, settings, of_b, expected) in table {

@@ -95,12 +95,12 @@ impl Agreed {
         let sampler = Sampler::new(&domains);
         let count = |(number, (name, record)): (usize, &(&Name, &ServerRecord))| {
             let related = &numbers.memberships[numbers.nodes.len() + number].related;
-            let voice = |(node, membership): (&NodeId, &Membership)| {
+            let eligible_voter = |(node, membership): (&NodeId, &Membership)| {
                 let is_prober = record.spec.node != Some(*node) && self.is_prober(&sampler, *node, name);
                 membership.group.filter(|group| is_prober && !membership.is_link && !related.contains(group))
             };
             let voices: BTreeSet<usize> =
-                numbers.nodes.iter().zip(&numbers.memberships).filter_map(voice).collect_set();
+                numbers.nodes.iter().zip(&numbers.memberships).filter_map(eligible_voter).collect_set();
             ((*name).clone(), voices.len())
         };
         numbers.servers.iter().enumerate().map(count).collect_map()

@@ -108,17 +108,17 @@ impl Judge {
         last: &LastVote,
     ) -> BTreeMap<Name, MonotonicTime> {
         let mut marks = BTreeMap::new();
-        let sick = self.faulty_probers(numbers, judgement, last);
+        let faulty = self.faulty_probers(numbers, judgement, last);
         let undecided =
             numbers.servers.iter().zip(&judgement.findings).filter(|(_, finding)| finding.verdict.is_none());
         for ((name, record), finding) in undecided {
             let is_new = record.mark.as_ref().is_some_and(Mark::is_of_new_server);
             let has_reason = is_new && !is_reached(last, name)
-                || finding.unseen_by.iter().any(|prober| !sick.contains(&numbers.nodes[*prober]))
+                || finding.unseen_by.iter().any(|prober| !faulty.contains(&numbers.nodes[*prober]))
                 || last.bad_addresses.contains_key(*name)
                 || finding.checkers_disagree
                 || self.is_unreached(name, record, finding, last)
-                || self.is_lossy(name, last, &sick);
+                || self.is_lossy(name, last, &faulty);
             // A new leader does not know when the cause of a mark ended.
             let before = self.marked_at.get(*name).copied().or(record.mark.as_ref().map(|_| self.since));
             let before = if is_new { None } else { before };
@@ -138,33 +138,34 @@ impl Judge {
     fn faulty_probers(&self, numbers: &VoteIndex<'_>, judgement: &Judgement, last: &LastVote) -> BTreeSet<NodeId> {
         let discarded =
             judgement.discarded.iter().filter(|(_, doubt)| matches!(doubt, Doubt::Late | Doubt::Contradicted { .. }));
-        let is_troubled = |probes: &ProbeMemory| {
+        let has_recent_failures = |probes: &ProbeMemory| {
             probes.recent.iter().filter(|(answered, _)| !answered).count() >= TROUBLE_FAILURES_MIN
         };
-        let is_well = |name: &Name| {
+        let is_server_healthy = |name: &Name| {
             let opinions = || last.opinions.get(name).into_iter().flatten();
-            let is_steady = |node: &NodeId| self.probes(*node, name).is_some_and(|probes| !is_troubled(probes));
+            let is_steady = |node: &NodeId| self.probes(*node, name).is_some_and(|probes| !has_recent_failures(probes));
             2 * opinions().filter(|(node, opinion)| opinion.is_reached() && is_steady(node)).count()
                 > opinions().count()
         };
-        let is_sick = |node: NodeId, probes: &BTreeMap<Name, ProbeMemory>| {
-            let is_others =
+        let is_faulty = |node: NodeId, probes: &BTreeMap<Name, ProbeMemory>| {
+            let is_on_other_node =
                 |name: &Name| self.agreed.servers.get(name).is_some_and(|record| record.spec.node != Some(node));
-            let neighbors = || probes.iter().filter(|(name, _)| is_others(name));
+            let neighbors = || probes.iter().filter(|(name, _)| is_on_other_node(name));
             let all = neighbors().count();
-            let wrong = neighbors().filter(|(name, memory)| is_troubled(memory) && is_well(name)).count();
+            let wrong =
+                neighbors().filter(|(name, memory)| has_recent_failures(memory) && is_server_healthy(name)).count();
             all >= self.agreed.rules.neighbors_min && 2 * wrong >= all
         };
-        let troubled = self.probers.iter().filter(|(node, memory)| is_sick(**node, &memory.probes));
-        discarded.map(|(prober, _)| numbers.nodes[*prober]).chain(troubled.map(|(node, _)| *node)).collect_set()
+        let suspects = self.probers.iter().filter(|(node, memory)| is_faulty(**node, &memory.probes));
+        discarded.map(|(prober, _)| numbers.nodes[*prober]).chain(suspects.map(|(node, _)| *node)).collect_set()
     }
 
     /// Whether some prober reaches the server but loses many probes.
-    fn is_lossy(&self, name: &Name, last: &LastVote, sick: &BTreeSet<NodeId>) -> bool {
+    fn is_lossy(&self, name: &Name, last: &LastVote, faulty: &BTreeSet<NodeId>) -> bool {
         let mut opinions = last.opinions.get(name).into_iter().flatten();
         opinions.any(|(node, opinion)| {
             *opinion != Opinion::Missed
-                && !sick.contains(node)
+                && !faulty.contains(node)
                 && self.probes(*node, name).is_some_and(ProbeMemory::is_lossy)
         })
     }

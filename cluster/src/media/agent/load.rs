@@ -34,8 +34,8 @@ pub(super) fn bound<'a>(table: &Table, findings: &mut Findings, reported: impl I
     let active = findings.active(table);
     findings.overflow.retain(|key, relay| in_use.contains(key) && active.contains(&*relay));
     let mut loads = Loads::new(table, findings, &subscriptions);
-    let room = OVERFLOW_MAX.saturating_sub(findings.overflow.len()).min(OVERFLOW_MOVES_MAX);
-    findings.overflow.extend(core::iter::from_fn(|| loads.move_one(table)).take(room));
+    let remaining_moves = OVERFLOW_MAX.saturating_sub(findings.overflow.len()).min(OVERFLOW_MOVES_MAX);
+    findings.overflow.extend(core::iter::from_fn(|| loads.move_one(table)).take(remaining_moves));
 }
 
 impl Loads {

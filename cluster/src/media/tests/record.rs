@@ -30,8 +30,8 @@ fn only_balancers_see_the_table_and_health() {
     let seen = *view(1).unwrap();
     assert_eq!((seen.version, seen.table, seen.findings), (Version(2), table(3), findings("uxu")));
     assert_eq!((seen.confirmed, view(2).unwrap().confirmed, view(5)), (Some(timestamp(1)), None, None));
-    let may_go = |node| Media::check_removal(&cluster.records, NodeId(node), &balancer(node)).is_ok();
-    assert_eq!([1, 5].map(may_go), [false, true]);
+    let can_remove = |node| Media::check_removal(&cluster.records, NodeId(node), &balancer(node)).is_ok();
+    assert_eq!([1, 5].map(can_remove), [false, true]);
 }
 
 #[test]

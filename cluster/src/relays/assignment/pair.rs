@@ -127,7 +127,7 @@ impl RelayAssignment {
             let mut after = carried.filter_map(|(circuit, _)| circuits.get(circuit));
             after.any(|placed| placed.relay != relay && placed.reason.is_some_and(is_forced))
         };
-        let is_peer_away = !paths.keys().any(is_up);
+        let is_peer_unreachable = !paths.keys().any(is_up);
         for relay in paths.keys().filter(|relay| is_up(relay)) {
             self.probations.entry(*relay).or_default();
         }
@@ -137,7 +137,8 @@ impl RelayAssignment {
                 match absence(*relay) {
                     Absence::Removed => return false,
                     absence => {
-                        probation.missed(if is_peer_away { Absence::Excused } else { absence }, has_lost_circuit);
+                        probation
+                            .missed(if is_peer_unreachable { Absence::Excused } else { absence }, has_lost_circuit);
                     }
                 }
             }
@@ -264,8 +265,8 @@ impl RelayAssignment {
     #[must_use]
     pub fn moves(&self, now: MonotonicTime) -> Vec<(CircuitId, NodeId, MoveReason)> {
         let Observation { paths, circuits, is_paused, .. } = &self.seen;
-        let is_stray = |placed: &PlacedCircuit| !self.chosen.contains(&placed.relay);
-        if *is_paused || !circuits.values().any(is_stray) {
+        let is_misplaced = |placed: &PlacedCircuit| !self.chosen.contains(&placed.relay);
+        if *is_paused || !circuits.values().any(is_misplaced) {
             return Vec::new();
         }
         let trusted = self.trusted(now, Duration::ZERO);
@@ -292,8 +293,8 @@ impl RelayAssignment {
                 _ => None,
             }
         };
-        let stray = circuits.iter().filter(|(_, placed)| is_stray(placed));
-        let moves = stray.filter_map(|(circuit, placed)| {
+        let misplaced = circuits.iter().filter(|(_, placed)| is_misplaced(placed));
+        let moves = misplaced.filter_map(|(circuit, placed)| {
             let reason = reason(placed)?;
             let (load, _, to) = destinations.iter_mut().min()?;
             *load += 1;

@@ -326,23 +326,28 @@ fn move_needs_a_30_percent_and_5_ms_gain_and_ignores_missing_samples() {
 // moves.
 #[test]
 fn no_periodic_fault_causes_more_than_64_moves_an_hour() {
-    let rhythms = [(3, 2), (13, 5), (35, 35), (100, 10), (305, 5), (200, 200)];
+    let duty_cycles = [(3, 2), (13, 5), (35, 35), (100, 10), (305, 5), (200, 200)];
     for kinds in [["dies", "dies"], ["dies", "far"], ["far", "far"], ["refuses", "dies"]] {
-        for (well, ill) in rhythms {
+        for (up_seconds, down_seconds) in duty_cycles {
             let mut pair = Pair::new(&[10, 11, 40], 2);
             for second in 0..3_600 {
                 for (relay, kind) in (1..).zip(kinds) {
-                    let is_ill = (second + (relay - 1) * well) % (well + ill + relay - 1) >= well;
+                    let is_failing =
+                        (second + (relay - 1) * up_seconds) % (up_seconds + down_seconds + relay - 1) >= up_seconds;
                     match kind {
-                        "dies" if is_ill => _ = pair.dead.insert(relay),
+                        "dies" if is_failing => _ = pair.dead.insert(relay),
                         "dies" => _ = pair.dead.remove(&relay),
-                        "refuses" => pair.path(relay).away = is_ill.then_some(RelayExclusion::Refuses),
-                        _ => pair.set(relay, if is_ill { 90_000 } else { 10_000 }),
+                        "refuses" => pair.path(relay).away = is_failing.then_some(RelayExclusion::Refuses),
+                        _ => pair.set(relay, if is_failing { 90_000 } else { 10_000 }),
                     }
                 }
                 pair.run(1);
             }
-            assert!(pair.moves.len() <= 64, "{kinds:?}, up for {well} s and down for {ill} s: {:?}", pair.moves);
+            assert!(
+                pair.moves.len() <= 64,
+                "{kinds:?}, up for {up_seconds} s and down for {down_seconds} s: {:?}",
+                pair.moves
+            );
         }
     }
 }

@@ -225,10 +225,10 @@ impl Channel {
         sequence: u64,
         packet_bytes: u32,
         round: Option<u64>,
-        may_be_bare: bool,
+        may_skip_padding: bool,
     ) -> u32 {
-        let only_measures = may_be_bare && !self.is_in_doubt();
-        let bytes = if only_measures { PATH_PROBE_BARE_BYTES } else { self.probe_bytes(packet_bytes) };
+        let is_latency_only = may_skip_padding && !self.is_in_doubt();
+        let bytes = if is_latency_only { PATH_PROBE_BARE_BYTES } else { self.probe_bytes(packet_bytes) };
         if bytes == packet_bytes {
             self.size_in_doubt = Some(sequence);
         }

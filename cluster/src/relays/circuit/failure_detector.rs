@@ -102,8 +102,8 @@ impl Circuit {
         let limit = self.ack_timeout(counters.round_trip);
         if self.has_timed_out(limit) {
             let pause = (limit / 2).as_nanos();
-            let asks_again = self.failure_detector.waited.as_nanos() % pause < gap.as_nanos();
-            self.judge(now, asks_again, effects);
+            let is_probe_due = self.failure_detector.waited.as_nanos() % pause < gap.as_nanos();
+            self.judge(now, is_probe_due, effects);
         } else if self.failure_detector.waited * 2 >= limit {
             self.check(now, limit, effects);
         }
@@ -165,8 +165,8 @@ impl Circuit {
         }
         let tick = self.tick_interval();
         let left = limit.saturating_sub(limit / 2 + within) + tick;
-        let at_once = (tick * u32::from(needed)).as_nanos().div_ceil(left.as_nanos());
-        for _ in 0..at_once.min(u128::from(needed - self.failure_detector.checks)) {
+        let burst_size = (tick * u32::from(needed)).as_nanos().div_ceil(left.as_nanos());
+        for _ in 0..burst_size.min(u128::from(needed - self.failure_detector.checks)) {
             self.probe_current_relay(now, relay, effects);
         }
         if self.failure_detector.checks >= needed {
@@ -198,14 +198,14 @@ impl Circuit {
     /// Handles a timeout during which the relay did not respond. The circuit fails over if another relay responded, or
     /// if there is no other relay. If all the others are unresponsive too, this end has lost its own network, and keeps
     /// probing.
-    fn judge(&mut self, now: MonotonicTime, asks_again: bool, effects: &mut Vec<Effect>) {
+    fn judge(&mut self, now: MonotonicTime, is_probe_due: bool, effects: &mut Vec<Effect>) {
         let others = self.candidates(now, self.path.relay);
         if !self.connected || others.is_empty() || others.iter().any(|other| !other.silent) {
             return self.fail_over(now, MoveReason::AckTimeout, effects);
         }
         // This state is temporary: each other relay either responds or times out and stops being a candidate. The
         // relays may all be unresponsive because they are overloaded, and probing on every tick would keep them so.
-        if asks_again && let Some(relay) = self.path.relay {
+        if is_probe_due && let Some(relay) = self.path.relay {
             self.probe_current_relay(now, relay, effects);
             self.probe_other_relays(now, relay, effects);
         }

@@ -81,7 +81,7 @@ struct End {
     /// When the circuit last failed over from each relay, and when the newest successful probe was sent.
     left: BTreeMap<NodeId, MonotonicTime>,
     sent: BTreeMap<u64, MonotonicTime>,
-    came_back: BTreeMap<NodeId, MonotonicTime>,
+    returned_at: BTreeMap<NodeId, MonotonicTime>,
     /// The relay and size of each probe.
     probes: Vec<(u64, u32)>,
     received: Vec<MonotonicTime>,
@@ -114,7 +114,7 @@ impl Simulation {
             stalls: Vec::new(),
             left: BTreeMap::new(),
             sent: BTreeMap::new(),
-            came_back: BTreeMap::new(),
+            returned_at: BTreeMap::new(),
             probes: Vec::new(),
             received: Vec::new(),
         };
@@ -194,8 +194,11 @@ impl Simulation {
             assert!(candidates.contains(&to) || echoed == Some(to), "{to} was not a candidate: {take:?}");
             // If the circuit failed over from this relay earlier, a probe must have succeeded since.
             let left = endpoint.left.get(&to);
-            let came_back = endpoint.came_back.get(&to);
-            assert!(left.is_none_or(|left| came_back.is_some_and(|sent| sent >= left)), "{to} is not proven: {take:?}");
+            let returned_at = endpoint.returned_at.get(&to);
+            assert!(
+                left.is_none_or(|left| returned_at.is_some_and(|sent| sent >= left)),
+                "{to} is not proven: {take:?}"
+            );
         }
         // Losing a relay without a replacement also counts as leaving it at that time.
         if take.path.after_silence
@@ -298,7 +301,7 @@ impl Simulation {
             }
             PacketKind::Echo { sequence } => {
                 if let Some(sent) = self.ends[to].sent.get(&sequence).copied() {
-                    let newest = self.ends[to].came_back.entry(relay).or_insert(sent);
+                    let newest = self.ends[to].returned_at.entry(relay).or_insert(sent);
                     *newest = (*newest).max(sent);
                 }
                 self.event(to, Event::ProbeAnswered { relay, sequence });

@@ -60,16 +60,20 @@ impl Relay {
         let Some(node) = self.connections.get(&asker.connection).map(|known| known.node) else {
             return Step::Respond(NodeResponse::Refused(ended("the session has ended")));
         };
-        let wish = |tunnels, link, generation| TunnelRequest { consumer: node, tunnels, link, generation };
+        let tunnel_request = |tunnels, link, generation| TunnelRequest { consumer: node, tunnels, link, generation };
         match *request {
             NodeRequest::Hello { session } => self.hello(asker, session, effects),
             NodeRequest::Register { link, generation, .. } => self.register(turn, node, link, generation, grant),
             NodeRequest::Admit { tunnel, link, generation, .. } => {
-                self.admit(turn, asker, &wish(TunnelCount::One(tunnel), link, generation), grant, effects)
+                self.admit(turn, asker, &tunnel_request(TunnelCount::One(tunnel), link, generation), grant, effects)
             }
-            NodeRequest::AdmitBatch { ref tunnels, link, generation, .. } => {
-                self.admit(turn, asker, &wish(TunnelCount::Ahead(tunnels.clone()), link, generation), grant, effects)
-            }
+            NodeRequest::AdmitBatch { ref tunnels, link, generation, .. } => self.admit(
+                turn,
+                asker,
+                &tunnel_request(TunnelCount::Ahead(tunnels.clone()), link, generation),
+                grant,
+                effects,
+            ),
             _ => Step::Respond(NodeResponse::Done),
         }
     }

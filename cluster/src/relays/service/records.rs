@@ -49,8 +49,8 @@ impl Connection {
     /// Returns when the relay should ping an inactive node. It pings only once per period of inactivity, because QUIC
     /// retransmits a lost ping.
     pub(super) fn ping_due(&self) -> Option<MonotonicTime> {
-        let is_unasked = self.session.is_some() && self.pinged <= self.last_activity;
-        is_unasked.then(|| self.last_activity.saturating_add(self.silence_before_ping()))
+        let has_no_pending_ping = self.session.is_some() && self.pinged <= self.last_activity;
+        has_no_pending_ping.then(|| self.last_activity.saturating_add(self.silence_before_ping()))
     }
 
     /// Returns when an inactive connection should be dropped. The relay always pings first, because if the relay itself

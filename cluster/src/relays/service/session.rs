@@ -185,9 +185,10 @@ impl Relay {
 
     /// Closes the sessions of nodes that are no longer in the policy, or are listed with a different key.
     pub(super) fn close_unauthorized(&mut self, held: &ActivePolicy, effects: &mut Vec<Effect>) {
-        let unwelcome =
+        let is_unauthorized =
             |known: &Connection| known.session.is_some() && held.policy.nodes.get(&known.node) != Some(&known.public);
-        let gone = self.connections.iter().filter(|(_, known)| unwelcome(known)).map(|(connection, _)| *connection);
+        let gone =
+            self.connections.iter().filter(|(_, known)| is_unauthorized(known)).map(|(connection, _)| *connection);
         for connection in gone.collect::<Vec<_>>() {
             let reason = WrongKey::SessionClosed.to_string();
             self.end(connection, &reason, effects);
@@ -222,10 +223,10 @@ impl Relay {
     /// Schedules the next sweep while there is anything to sweep. It runs at the earliest deadline, or sooner if a
     /// request is waiting. A session never gets a new deadline less than [`RELAY_PINGS_AFTER`] away, so the timer is
     /// never late.
-    pub(super) fn sweep_in_time(&mut self, now: MonotonicTime, effects: &mut Vec<Effect>) {
+    pub(super) fn schedule_sweep(&mut self, now: MonotonicTime, effects: &mut Vec<Effect>) {
         let soonest = now.saturating_add(RELAY_SWEEP_INTERVAL);
-        let is_in_time = self.sweeping && (self.waiting.is_empty() || self.next_sweep <= soonest);
-        if is_in_time || self.connections.is_empty() && self.registrations.is_empty() {
+        let is_scheduled_in_time = self.sweeping && (self.waiting.is_empty() || self.next_sweep <= soonest);
+        if is_scheduled_in_time || self.connections.is_empty() && self.registrations.is_empty() {
             return;
         }
         let due = self.first_deadline(now).unwrap_or(MonotonicTime(u64::MAX));

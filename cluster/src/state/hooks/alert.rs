@@ -24,7 +24,7 @@ impl Hooks for Alert {
 
     fn note_known_to(&self, _state: &ClusterState, _node: NodeId, _known: &mut ForcedRemoval) {}
 
-    fn take_node_off(&self, _state: &mut ClusterState, _entry: Entry, _node: NodeId) -> Vec<SideEffect> {
+    fn remove_node_dependents(&self, _state: &mut ClusterState, _entry: Entry, _node: NodeId) -> Vec<SideEffect> {
         Vec::new()
     }
 

@@ -24,7 +24,7 @@ impl Hooks for Balancer {
 
     fn note_known_to(&self, _state: &ClusterState, _node: NodeId, _known: &mut ForcedRemoval) {}
 
-    fn take_node_off(&self, state: &mut ClusterState, entry: Entry, node: NodeId) -> Vec<SideEffect> {
+    fn remove_node_dependents(&self, state: &mut ClusterState, entry: Entry, node: NodeId) -> Vec<SideEffect> {
         let mut changes = Vec::new();
         for (name, balancer) in &mut state.balancers {
             if balancer.spec.on.remove(&node) {

@@ -29,7 +29,7 @@ impl Hooks for Certificate {
         known.certificates = hosts_known_to(state, node);
     }
 
-    fn take_node_off(&self, state: &mut ClusterState, _entry: Entry, node: NodeId) -> Vec<SideEffect> {
+    fn remove_node_dependents(&self, state: &mut ClusterState, _entry: Entry, node: NodeId) -> Vec<SideEffect> {
         // Certificates whose keys the node had are reissued, under a new account if it had the account key too.
         let known = hosts_known_to(state, node);
         for (_, record) in state.certificates.hosts.iter_mut().filter(|(host, _)| known.contains(*host)) {

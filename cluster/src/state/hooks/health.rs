@@ -24,7 +24,7 @@ impl Hooks for Health {
 
     fn note_known_to(&self, _state: &ClusterState, _node: NodeId, _known: &mut ForcedRemoval) {}
 
-    fn take_node_off(&self, state: &mut ClusterState, _entry: Entry, node: NodeId) -> Vec<SideEffect> {
+    fn remove_node_dependents(&self, state: &mut ClusterState, _entry: Entry, node: NodeId) -> Vec<SideEffect> {
         let servers = state.health.servers.extract_if(.., |_, server| server.spec.node == Some(node));
         servers.map(|(name, _)| SideEffect::new(Impact::Removed, format!("server {name} is removed"))).collect()
     }

@@ -24,7 +24,7 @@ impl Hooks for Media {
 
     fn note_known_to(&self, _state: &ClusterState, _node: NodeId, _known: &mut ForcedRemoval) {}
 
-    fn take_node_off(&self, state: &mut ClusterState, _entry: Entry, node: NodeId) -> Vec<SideEffect> {
+    fn remove_node_dependents(&self, state: &mut ClusterState, _entry: Entry, node: NodeId) -> Vec<SideEffect> {
         let record = state.nodes.get(&node).filter(|record| is_in_table(state, &record.name));
         let change =
             record.map(|record| format!("the media table names {} until you publish one without it", record.name));

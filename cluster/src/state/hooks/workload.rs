@@ -54,7 +54,7 @@ impl Hooks for Workload {
         known.secrets.extend(stored.filter(|name| is_control || used.contains(*name)).cloned());
     }
 
-    fn take_node_off(&self, state: &mut ClusterState, entry: Entry, node: NodeId) -> Vec<SideEffect> {
+    fn remove_node_dependents(&self, state: &mut ClusterState, entry: Entry, node: NodeId) -> Vec<SideEffect> {
         removal::remove_node(&mut state.workloads, entry, node)
     }
 

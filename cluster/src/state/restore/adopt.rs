@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use postroad_core::collect::Collect;
 
-use super::{Restore, compare::HAS_IT_AGAIN};
+use super::{Restore, compare::RESTORED_LINK_SUFFIX};
 use crate::{
     balancer::epochs::KnownEpochs,
     capability::Entry,
@@ -40,7 +40,7 @@ impl ClusterState {
         };
         let stored = self.restore.iter().flat_map(|restore| &restore.findings);
         let current =
-            stored.filter(move |finding| !(finding.what.ends_with(HAS_IT_AGAIN) && is_gone(&finding.subject)));
+            stored.filter(move |finding| !(finding.what.ends_with(RESTORED_LINK_SUFFIX) && is_gone(&finding.subject)));
         // The removal was kept, and so were its consequences.
         current
             .map(|finding| Finding { is_kept: finding.is_kept || finding.what.starts_with(IS_GONE), ..finding.clone() })

@@ -12,7 +12,7 @@ use crate::{
 };
 
 /// The suffix of a finding about a link that the restore brought back.
-pub(super) const HAS_IT_AGAIN: &str = "and has it again";
+pub(super) const RESTORED_LINK_SUFFIX: &str = "and has it again";
 
 impl ClusterState {
     /// Extracts the evidence from a snapshot, unless the latest restore is not waiting for it. The caller must have
@@ -39,8 +39,8 @@ impl Comparison<'_> {
         let old = self.old;
         let state = self.state;
         let me = self.found.node;
-        let is_news = |node: &&NodeId| !state.revoked_nodes.contains(node) || self.restore.signers.contains(node);
-        self.found.removed = old.revoked_nodes.iter().filter(is_news).copied().collect_set();
+        let is_reportable = |node: &&NodeId| !state.revoked_nodes.contains(node) || self.restore.signers.contains(node);
+        self.found.removed = old.revoked_nodes.iter().filter(is_reportable).copied().collect_set();
         self.found.controls = old.issuers.keys().copied().collect_set();
         let of_policy = old.policy.iter().flat_map(|policy| &policy.nodes).map(|(node, public)| (*node, *public));
         let of_peers = old.peers.iter().map(|(node, view)| (*node, view.public));
@@ -94,7 +94,11 @@ impl Comparison<'_> {
         for (link, record) in state.links.iter().filter(|(_, record)| record.made <= self.restore.backup_time) {
             let is_end = record.spec.target == me || record.spec.consumers.contains_key(&me);
             if is_end && !old.links.contains_key(link) && !self.found.removed_links.contains(link) {
-                self.note("link", &record.name, &format!("no longer had {} as an end, {HAS_IT_AGAIN}", old.me.name));
+                self.note(
+                    "link",
+                    &record.name,
+                    &format!("no longer had {} as an end, {RESTORED_LINK_SUFFIX}", old.me.name),
+                );
             }
         }
     }

@@ -46,12 +46,12 @@ fn is_proven(proven: &BTreeSet<&str>, member: &Member) -> bool {
 impl DecisionInputs<'_> {
     pub(super) fn decide(&self) -> Decision {
         let steps = &self.run.steps;
-        let knows_fleet = self.knows_fleet();
+        let has_fleet_reports = self.has_fleet_reports();
         let is_running = self.run.state == RunState::Running;
         let may_move = |step: &Step| match step.phase {
             Phase::Replacing => true,
-            Phase::Rejoining => knows_fleet,
-            _ => knows_fleet && is_running,
+            Phase::Rejoining => has_fleet_reports,
+            _ => has_fleet_reports && is_running,
         };
         let next = |(node, step): (&NodeId, &Step)| {
             let next = self.next(*node, step).filter(|next| (next.phase, &next.note) != (step.phase, &step.note))?;
@@ -59,7 +59,7 @@ impl DecisionInputs<'_> {
         };
         let mut transitions: BTreeMap<_, _> =
             steps.iter().filter(|(_, step)| may_move(step)).filter_map(next).collect_map();
-        if transitions.is_empty() && knows_fleet && is_running {
+        if transitions.is_empty() && has_fleet_reports && is_running {
             let leader = self.fleet.leader.and_then(|leader| steps.get(&leader));
             if leader.is_some_and(|step| step.phase == Phase::Held && step.note == LEADS) {
                 return Decision::StepDown;
@@ -73,7 +73,7 @@ impl DecisionInputs<'_> {
 
     /// Whether the leader has had time to hear from the fleet. A new leader starts without reports, and must not
     /// conclude that the nodes are absent.
-    fn knows_fleet(&self) -> bool {
+    fn has_fleet_reports(&self) -> bool {
         let is_known = |(node, member): (&NodeId, &Member)| member.seen.is_some() || self.is_skipped(*node);
         self.leads_for >= REPORT_STALE || self.fleet.members.iter().all(is_known)
     }
@@ -268,7 +268,7 @@ impl DecisionInputs<'_> {
         let with_step =
             || members.iter().filter_map(|(node, member)| Some((*node, *member, self.run.steps.get(node)?)));
         let proven = self.proven();
-        let goes_alone = |member: &Member| member.kind != Kind::Node || !is_proven(&proven, member);
+        let must_update_alone = |member: &Member| member.kind != Kind::Node || !is_proven(&proven, member);
         let mut busy: Vec<(NodeId, &Member)> = with_step()
             .filter(|(.., step)| step.phase.is_under_way())
             .map(|(node, member, _)| (node, member))
@@ -276,8 +276,8 @@ impl DecisionInputs<'_> {
         let mut turns = BTreeMap::new();
         for (node, member, _) in with_step().filter(|(.., step)| step.phase == Phase::Waiting) {
             let is_full =
-                busy.len() >= self.run.options.batch as usize || busy.iter().any(|(_, other)| goes_alone(other));
-            if is_full || !busy.is_empty() && goes_alone(member) {
+                busy.len() >= self.run.options.batch as usize || busy.iter().any(|(_, other)| must_update_alone(other));
+            if is_full || !busy.is_empty() && must_update_alone(member) {
                 break;
             }
             if !busy.iter().any(|(other, _)| self.fleet.share_a_lease(node, *other)) {

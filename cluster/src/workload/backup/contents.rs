@@ -110,7 +110,7 @@ impl Totals {
     }
 
     /// Whether this has at least 90 % of the files and of the bytes of `earlier`.
-    const fn has_regained(self, earlier: Self) -> bool {
+    const fn has_recovered(self, earlier: Self) -> bool {
         self.files >= earlier.files - earlier.files / 10 && self.bytes >= earlier.bytes - earlier.bytes / 10
     }
 }
@@ -147,7 +147,7 @@ impl Contents {
         self.roots.iter().fold(Totals::default(), |sum, size| sum.plus(size.all))
     }
 
-    fn lasting_total(&self) -> Totals {
+    fn persistent_total(&self) -> Totals {
         self.roots.iter().fold(Totals::default(), |sum, size| sum.plus(size.lasting))
     }
 
@@ -190,11 +190,11 @@ impl Baseline {
         }
         let before = earlier.contents.total();
         let after = self.contents.total();
-        if has_lost_most([before, earlier.contents.lasting_total()], [after, self.contents.lasting_total()]) {
+        if has_lost_most([before, earlier.contents.persistent_total()], [after, self.contents.persistent_total()]) {
             return Some(DataLoss::Shrunk { root: None, before, after });
         }
-        let is_set_back = is_same_disk && self.contents.previous_run.is_some_and(|run| run < earlier.run);
-        is_set_back.then_some(DataLoss::SetBack)
+        let is_rolled_back = is_same_disk && self.contents.previous_run.is_some_and(|run| run < earlier.run);
+        is_rolled_back.then_some(DataLoss::SetBack)
     }
 }
 
@@ -207,7 +207,7 @@ impl HeldBackup {
             // If the data is mostly a log, as with Redis, an empty database has as many non-transient bytes as a full
             // one. In that case, the total size must have recovered too.
             let is_mostly_log = held.lasting.bytes < held.all.bytes / 2;
-            size.lasting.has_regained(held.lasting) && (!is_mostly_log || size.all.has_regained(held.all))
+            size.lasting.has_recovered(held.lasting) && (!is_mostly_log || size.all.has_recovered(held.all))
         };
         let roots = &self.backup.contents.roots;
         self.loss != DataLoss::SetBack && !roots.is_empty() && roots.iter().all(is_back)

@@ -219,8 +219,8 @@ impl Custodian {
     /// Forgets what an unfinished job may have changed, so that it is read and checked again.
     fn abandon_job(&mut self, job: Job) {
         self.state.abandon();
-        let leaves_roots_alone = matches!(job, Job::ReadRecord | Job::Send(_));
-        if !leaves_roots_alone {
+        let is_read_only_job = matches!(job, Job::ReadRecord | Job::Send(_));
+        if !is_read_only_job {
             self.standing.checked_roots = None;
         }
     }
@@ -353,8 +353,8 @@ impl Custodian {
         let is_allowed = match running.job {
             Job::Receive { from } => {
                 // If the owner has opened another stream, it has abandoned this stream.
-                let is_given_up = self.offer == Some(from);
-                !is_given_up && view.is_some_and(|view| copies::may_receive(self.me, view, from))
+                let is_stream_abandoned = self.offer == Some(from);
+                !is_stream_abandoned && view.is_some_and(|view| copies::may_receive(self.me, view, from))
             }
             Job::Send(transfer) => {
                 let awaits_stop = self.state.has_asked_for_stop();

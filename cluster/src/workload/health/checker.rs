@@ -384,7 +384,7 @@ impl Behavior for Checker {
         let urgent_before = self.watch.as_ref().map(Watch::urgent_state);
         // `Changed` always repeats the verdict, because the actor that runs the replica may have restarted and
         // forgotten it.
-        let tells_again = matches!(event, Event::Changed { .. });
+        let should_resend = matches!(event, Event::Changed { .. });
         let first = effects.len();
         match event {
             Event::Changed { replica: Some(replica) } => self.update_replica(turn, *replica, effects),
@@ -400,7 +400,7 @@ impl Behavior for Checker {
         self.reload(effects);
         let verdict = self.verdict();
         if let Some((epoch, serves)) = verdict
-            && (tells_again || verdict != verdict_before)
+            && (should_resend || verdict != verdict_before)
         {
             // Insert this effect first, so that a replica stops receiving traffic before it is stopped.
             effects.insert(first, Effect::Tell { epoch, serves });

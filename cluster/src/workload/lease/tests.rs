@@ -77,8 +77,8 @@ fn rejects_unsafe_lease_timings() {
     }
     let slow = Terms { interval: Duration::from_secs(1), ..Terms::FAST };
     assert!(slow.check().unwrap_err().contains("6 renewals"));
-    let hasty = Terms { grace: Duration::from_secs(1), ..Terms::FAST };
-    assert!(hasty.check().unwrap_err().contains("paused host"));
+    let short_grace = Terms { grace: Duration::from_secs(1), ..Terms::FAST };
+    assert!(short_grace.check().unwrap_err().contains("paused host"));
 }
 
 #[test]

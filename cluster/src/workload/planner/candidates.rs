@@ -23,7 +23,7 @@ pub(super) fn await_chosen_node(facts: Facts<'_>) -> Answer {
     }
     let is_pulling = facts.images(record.history.active()).are_coming_to(node);
     let allowed = if is_pulling { PREPARATION_WAIT } else { record.lease.terms.duration + ONLY_NODE_WAITS };
-    let is_silent = !facts.is_heard(node) && facts.could_all_report();
+    let is_silent = !facts.is_heard(node) && facts.had_time_for_reports();
     if facts.runs_on(node) || facts.is_policy_as_old_as(allowed) || is_silent {
         Answer::Change(Change::AnyNode)
     } else {

@@ -62,8 +62,8 @@ fn choose_node(facts: Facts<'_>) -> Option<NodeId> {
     let can_run = |node: NodeId| facts.is_live_host(node) && images.are_on(node);
     let needs_replica = record.command_needs_replica();
     if !record.has_lease() {
-        let able = facts.staying().filter(|node| can_run(*node) && (!needs_replica || facts.runs_on(*node)));
-        return able.min_by_key(|node| (!facts.may_stay(*node), !facts.runs_on(*node)));
+        let eligible = facts.staying().filter(|node| can_run(*node) && (!needs_replica || facts.runs_on(*node)));
+        return eligible.min_by_key(|node| (!facts.may_stay(*node), !facts.runs_on(*node)));
     }
     if needs_replica {
         let &(runner, since) = facts.planner.runners.get(facts.name)?;
@@ -87,5 +87,5 @@ fn is_permanently_down(facts: Facts<'_>) -> bool {
     };
     let may_run = facts.unreachable_holder().is_some() || record.targets().any(|node| facts.runs_on(node));
     let cannot_start = record.targets().any(has_failed_often) || !record.targets().any(|node| images.are_on(node));
-    record.command_needs_replica() && facts.could_all_report() && !may_run && cannot_start
+    record.command_needs_replica() && facts.had_time_for_reports() && !may_run && cannot_start
 }

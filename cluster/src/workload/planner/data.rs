@@ -53,8 +53,8 @@ pub(super) fn choose_standby(facts: Facts<'_>) -> Answer {
     if !owned.is_owner_healthy() {
         return Answer::Nothing;
     }
-    let present_next = owned.ownership.next_standby;
-    if let Some(node) = present_next
+    let current_next_standby = owned.ownership.next_standby;
+    if let Some(node) = current_next_standby
         && !owned.is_unreachable(node)
         && owned.report(node).is_none()
     {
@@ -63,13 +63,13 @@ pub(super) fn choose_standby(facts: Facts<'_>) -> Answer {
     if owned.is_eligible(standby) {
         // The standby is eligible, so drop the next standby, but only once the standby has reported. Until then, a new
         // leader cannot know how long the standby has been unreachable.
-        if present_next.is_some() && facts.is_heard(standby) {
+        if current_next_standby.is_some() && facts.is_heard(standby) {
             return owned.propose(DataStep::Receivers { standby: Some(standby), next: None });
         }
         return Answer::Nothing;
     }
-    let next = present_next.filter(|node| owned.is_eligible(*node)).or_else(|| owned.successor());
-    if next != present_next {
+    let next = current_next_standby.filter(|node| owned.is_eligible(*node)).or_else(|| owned.successor());
+    if next != current_next_standby {
         return owned.propose(DataStep::Receivers { standby: Some(standby), next });
     }
     match next {
@@ -91,7 +91,7 @@ fn has_current_copy(owned: OwnershipFacts<'_>, node: NodeId) -> bool {
 /// While the owner is uncertain, ends a finished `--before-rollout` command and replaces lost voters ahead of their
 /// usual turn. Most other changes are vetoed during that time, and a concern that kept proposing one would block these
 /// two steps forever.
-pub(super) fn clear_way_for_owner(facts: Facts<'_>) -> Answer {
+pub(super) fn unblock_uncertain_owner(facts: Facts<'_>) -> Answer {
     if !facts.is_owner_uncertain() {
         return Answer::Nothing;
     }

@@ -54,7 +54,7 @@ impl<'a> Facts<'a> {
     }
 
     /// Whether every node has had time to report to this leader.
-    pub(super) fn could_all_report(self) -> bool {
+    pub(super) fn had_time_for_reports(self) -> bool {
         self.time_since(self.planner.since) >= REPORT_LASTS
     }
 
@@ -224,9 +224,9 @@ impl<'a> Facts<'a> {
         let placement = report.placements.get(self.name);
         let has_left = placement.is_some_and(|placed| placed.is_empty && placed.revision >= self.record.lease.revision);
         // A node that runs no workloads is not told about them, and stops any replica that it finds.
-        let runs_none =
+        let is_empty_non_host =
             !report.is_host && report.replicas.get(self.name).is_none_or(|replica| replica.running.is_none());
-        has_left || runs_none
+        has_left || is_empty_non_host
     }
 
     /// Whether a node's replica receives connections and is up to date with its placement.

@@ -56,7 +56,7 @@ fn host_with_images(facts: Facts<'_>) -> Option<NodeId> {
 /// Chooses a node to restore the images on. After all servers are lost, no node has the images, and the workload's
 /// hosts may be gone. Any node that may run the workload is suitable, because the other nodes get the images from it.
 fn node_for_restore(facts: Facts<'_>) -> Option<NodeId> {
-    if !facts.could_all_report() {
+    if !facts.had_time_for_reports() {
         return None;
     }
     let record = facts.record;

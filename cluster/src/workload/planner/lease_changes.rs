@@ -56,10 +56,9 @@ fn may_keep_replica(facts: Facts<'_>, node: NodeId) -> bool {
 /// replica needs their promises immediately to keep serving.
 fn lease_in_place(facts: Facts<'_>, node: NodeId) -> Answer {
     let record = facts.record;
-    let is_at_rest =
-        !record.history.is_updating() && !record.is_outdated(node) && record.adoption_under_way().is_none();
+    let is_stable = !record.history.is_updating() && !record.is_outdated(node) && record.adoption_under_way().is_none();
     let voters = facts.planner.possible_voters().filter(|relay| facts.is_heard(*relay)).count();
-    if !is_at_rest || !facts.is_heard(node) || voters < VOTERS_MIN {
+    if !is_stable || !facts.is_heard(node) || voters < VOTERS_MIN {
         Answer::NotYet(Reason::ReplicaNotReadyForLease { node })
     } else if record.unleased == Some(node) {
         Answer::Change(Change::LeasedInPlace)

@@ -28,13 +28,13 @@ pub(super) fn replace_lost_voters(facts: Facts<'_>) -> Answer {
     if is_majority_switched_off(facts) && is_every_host_accounted_for(facts) {
         return abandon_lease(facts, candidates);
     }
-    let promises_last = Terms::SLOW.duration + VOTERS_WAIT;
+    let promise_lifetime = Terms::SLOW.duration + VOTERS_WAIT;
     let is_steady = |node: &NodeId| {
         let heard = planner.reports.get(node);
-        facts.is_heard(*node) && heard.is_some_and(|heard| facts.time_since(heard.since) >= promises_last)
+        facts.is_heard(*node) && heard.is_some_and(|heard| facts.time_since(heard.since) >= promise_lifetime)
     };
     let has_steady_candidate = candidates.is_empty() || candidates.iter().any(is_steady);
-    if !facts.is_policy_as_old_as(promises_last) || !has_steady_candidate {
+    if !facts.is_policy_as_old_as(promise_lifetime) || !has_steady_candidate {
         return Answer::NotYet(Reason::VotersRemoved);
     }
     let relays = planner.relays_for_new_voters(|relay| facts.is_heard(relay));

@@ -66,6 +66,6 @@ fn awaits_relays(planner: &Planner, record: &WorkloadRecord) -> bool {
     let is_free = record.spec.is_strict_anywhere() && record.ownership.is_none();
     // A workload that lists several nodes can only be added with a lease, but may lose the lease along with its relays.
     let lists_nodes = record.spec.policy.mode().needs_lease() && record.spec.on.len() > 1;
-    let may_go_without = is_free && agreed.allows_strict_placement || lists_nodes && agreed.allows_giving_up;
-    may_go_without && !record.has_lease() && !planner.has_relays_for_lease()
+    let may_run_without_lease = is_free && agreed.allows_strict_placement || lists_nodes && agreed.allows_giving_up;
+    may_run_without_lease && !record.has_lease() && !planner.has_relays_for_lease()
 }

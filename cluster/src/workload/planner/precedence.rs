@@ -29,7 +29,7 @@ const CONCERNS: &[(&str, Concern)] = &[
     ("data-drain", moves::begin_drain),
     ("data-failover", promotions::begin_automatic_promotion),
     ("data-standby", data::choose_standby),
-    ("data-blockers", data::clear_way_for_owner),
+    ("data-blockers", data::unblock_uncertain_owner),
     // The backup host for a workload without data. This comes early, because a workload that is missing its images
     // waits in a later concern and would never reach this one.
     ("image-host", image_host::choose_image_host),

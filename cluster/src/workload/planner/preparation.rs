@@ -114,10 +114,10 @@ pub(super) fn judge_images(facts: Facts<'_>, rollout: &Rollout) -> Option<Rollou
     }
     let images = facts.images(record.history.current);
     let updated = updated_nodes(facts);
-    let is_there = |node: &NodeId| facts.silence(*node) < REPORT_LASTS && facts.may_be_host(*node);
-    let hosts: BTreeSet<NodeId> = record.hosts().filter(is_there).collect_set();
+    let is_available = |node: &NodeId| facts.silence(*node) < REPORT_LASTS && facts.may_be_host(*node);
+    let hosts: BTreeSet<NodeId> = record.hosts().filter(is_available).collect_set();
     // A node that only has a copy of the data cannot run the replica.
-    let able: Vec<NodeId> = hosts.iter().copied().filter(|node| record.may_use_data_on(*node)).collect();
+    let eligible: Vec<NodeId> = hosts.iter().copied().filter(|node| record.may_use_data_on(*node)).collect();
 
     // A missing image fails the rollout only while the previous revision is still running (held). Once that revision
     // has been replaced, the rollout waits instead, because a restore may provide the image.
@@ -128,8 +128,8 @@ pub(super) fn judge_images(facts: Facts<'_>, rollout: &Rollout) -> Option<Rollou
     // If no replica is running, the rollout fails only if preparation fails on every node. Otherwise, it fails if any
     // node with a replica cannot get the images.
     let is_refused = |node: &NodeId| failure(*node).is_some();
-    let refused = if updated.is_empty() && able.iter().all(is_refused) {
-        able.first().copied()
+    let refused = if updated.is_empty() && eligible.iter().all(is_refused) {
+        eligible.first().copied()
     } else if is_held {
         updated.iter().copied().find(is_refused)
     } else {
@@ -144,7 +144,9 @@ pub(super) fn judge_images(facts: Facts<'_>, rollout: &Rollout) -> Option<Rollou
 
     let can_begin = if updated.is_empty() {
         // Wait for all reports first, because a new leader may not know about a running replica yet.
-        facts.could_all_report() && facts.unreachable_holder().is_none() && able.iter().any(|node| images.are_on(*node))
+        facts.had_time_for_reports()
+            && facts.unreachable_holder().is_none()
+            && eligible.iter().any(|node| images.are_on(*node))
     } else {
         updated.iter().all(|node| images.are_on(*node))
     };
@@ -156,10 +158,10 @@ pub(super) fn judge_images(facts: Facts<'_>, rollout: &Rollout) -> Option<Rollou
 pub(super) fn unprepared_node(facts: Facts<'_>) -> Option<NodeId> {
     let record = facts.record;
     let images = facts.images(record.history.current);
-    let able: Vec<NodeId> = record.hosts().filter(|node| record.may_use_data_on(*node)).collect();
+    let eligible: Vec<NodeId> = record.hosts().filter(|node| record.may_use_data_on(*node)).collect();
     let updated = updated_nodes(facts);
-    let is_any_prepared = able.iter().any(|node| images.are_on(*node));
-    let needed = if updated.is_empty() && !is_any_prepared { able } else { updated };
+    let is_any_prepared = eligible.iter().any(|node| images.are_on(*node));
+    let needed = if updated.is_empty() && !is_any_prepared { eligible } else { updated };
     needed.into_iter().find(|node| facts.is_heard(*node) && !images.are_on(*node))
 }
 

@@ -27,8 +27,8 @@ impl Replicas {
             // keeps failing. The exception is a sole replica: it counts as unfit so that a second replica starts
             // alongside it, and both stay until one of them serves.
             let fails = facts.has_failed_on(node) && (!serving.is_empty() || is_only || facts.keeps_failing(node));
-            let is_needless = has_surplus && has_halted_restart(facts.record, node);
-            facts.may_stay(node) && !facts.is_lost(node) && !is_stranded(facts, node) && !fails && !is_needless
+            let is_unneeded = has_surplus && has_halted_restart(facts.record, node);
+            facts.may_stay(node) && !facts.is_lost(node) && !is_stranded(facts, node) && !fails && !is_unneeded
         };
         let fit = staying.iter().copied().filter(|node| is_fit(*node)).collect();
         Self { staying, serving, fit }

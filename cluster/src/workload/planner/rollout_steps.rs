@@ -203,13 +203,13 @@ fn is_healthy_everywhere(facts: Facts<'_>) -> bool {
         return true;
     }
     for (&node, placement) in &record.placements {
-        let runs_none = facts.planner.last_report(node).is_some_and(|report| !report.is_host);
+        let is_not_host = facts.planner.last_report(node).is_some_and(|report| !report.is_host);
         let is_done = if placement.is_leaving {
             record.has_current(node)
         } else {
             conditions.is_healthy(node) && facts.serves(node)
         };
-        if !is_done && !runs_none && !facts.is_lost(node) {
+        if !is_done && !is_not_host && !facts.is_lost(node) {
             return false;
         }
     }

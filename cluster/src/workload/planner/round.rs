@@ -82,7 +82,7 @@ pub(super) fn remember_steps(planner: &mut Planner, now: MonotonicTime, steps: &
 /// Postpones changes that would start the replicas of too many workloads at the same time (AV-62).
 fn limit_starts(planner: &mut Planner, now: MonotonicTime, decisions: &mut BTreeMap<Name, Decision>) {
     let starting = planner.agreed.workloads.keys().filter(|name| is_starting(planner, now, name)).count();
-    let mut free_turns = CHANGING_MAX.saturating_sub(starting);
+    let mut free_slots = CHANGING_MAX.saturating_sub(starting);
     for (name, decision) in decisions {
         let Some(record) = planner.agreed.workloads.get(name) else { continue };
         let Some(change) = decision.change() else { continue };
@@ -90,7 +90,7 @@ fn limit_starts(planner: &mut Planner, now: MonotonicTime, decisions: &mut BTree
             continue;
         }
         if !is_starting(planner, now, name) {
-            if free_turns == 0 {
+            if free_slots == 0 {
                 decision.postpone(Reason::TooManyStarting);
                 // A rollout that waits for its turn has not stalled (AV-33).
                 if let Some(rollout) = planner.rollouts.get_mut(name) {
@@ -98,7 +98,7 @@ fn limit_starts(planner: &mut Planner, now: MonotonicTime, decisions: &mut BTree
                 }
                 continue;
             }
-            free_turns -= 1;
+            free_slots -= 1;
         }
         planner.replicas.entry(name.clone()).or_default().changed = Some(now);
     }

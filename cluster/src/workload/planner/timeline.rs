@@ -50,7 +50,7 @@ fn observe(facts: Facts<'_>, wall: WallTime, timeline: &TimelineSummary) -> Vec<
                 let has_reported = facts.planner.reports.contains_key(&node);
                 observations.push(Observation::Unreachable { node, epoch: known.epoch, since, has_reported });
             }
-        } else if known.is_running() && is_fate_unknown(facts, node, known) {
+        } else if known.is_running() && is_outcome_unknown(facts, node, known) {
             return Vec::new();
         } else if let Some(report) = facts.planner.last_report(node) {
             observations.extend(departure(facts.name, node, known, report));
@@ -74,7 +74,7 @@ fn running<'a>(report: &'a WorkloadReport, name: &Name) -> Option<&'a RunningRep
 
 /// Whether it is too early to tell what happened to a node's replica. A failover is often faster than the interval
 /// between two reports, so the leader has to wait for the node's next report, or for that report to be missed.
-fn is_fate_unknown(facts: Facts<'_>, node: NodeId, known: &KnownReplica) -> bool {
+fn is_outcome_unknown(facts: Facts<'_>, node: NodeId, known: &KnownReplica) -> bool {
     let Some(report) = facts.planner.last_report(node) else { return true };
     let runner = facts.planner.runners.get(facts.name);
     let was_just_replaced =
@@ -133,5 +133,5 @@ fn is_move_abandoned(facts: Facts<'_>, to: NodeId) -> bool {
     let is_planned = record.moves_to == Some(to)
         || record.lease.wanted == Wanted::OnlyOn(to)
         || facts.staying().any(|node| node == to);
-    record.ownership.is_none() && !is_planned && facts.could_all_report() && !facts.runs_on(to)
+    record.ownership.is_none() && !is_planned && facts.had_time_for_reports() && !facts.runs_on(to)
 }

@@ -114,9 +114,9 @@ fn remove_voter(lease: &Voters<'_>) -> Answer {
 /// the new voters.
 fn has_last_change_settled(facts: Facts<'_>) -> bool {
     // The lease duration may have been longer until recently.
-    let promises_last = Terms::SLOW.duration + VOTERS_WAIT;
+    let promise_lifetime = Terms::SLOW.duration + VOTERS_WAIT;
     let stored_since = facts.planner.progress.get(facts.name).and_then(|progress| progress.stored_since);
-    stored_since.is_some_and(|since| facts.time_since(since) >= promises_last)
+    stored_since.is_some_and(|since| facts.time_since(since) >= promise_lifetime)
         && facts.runner().is_none_or(|holder| facts.silence(holder) < REPORT_PAUSE)
 }
 

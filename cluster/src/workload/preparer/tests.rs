@@ -53,7 +53,7 @@ fn found(state: OriginalState) -> Outcome {
 }
 
 /// The response of an engine that has everything.
-fn well(job: &Job) -> Outcome {
+fn success_outcome(job: &Job) -> Outcome {
     match job {
         Job::Engine => Outcome::Engine(EngineReport { version: "Docker".to_owned(), ..EngineReport::default() }),
         Job::Original { .. } => found(OriginalState::Running),
@@ -108,7 +108,7 @@ impl Fixture {
     }
 
     fn run_successfully(&mut self, until: u64) -> &mut Self {
-        self.run(until, |job, _| Some(well(job)))
+        self.run(until, |job, _| Some(success_outcome(job)))
     }
 
     fn times(&self, job: &Job, pulls: bool) -> Vec<u64> {
@@ -129,7 +129,7 @@ fn missing_image(pull: Option<Outcome>) -> impl Fn(&Job, bool) -> Option<Outcome
     move |job, pulls| match job {
         Job::Revision { .. } if pulls => pull.clone(),
         Job::Revision { .. } => Some(Outcome::Lacking),
-        _ => Some(well(job)),
+        _ => Some(success_outcome(job)),
     }
 }
 
@@ -235,7 +235,7 @@ fn volumes_are_held_immediately_on_change_and_released_with_the_last_claim() {
 fn failing_volume_holder_backs_off_and_does_not_delay_replicas() {
     let refusing = |job: &Job, _: bool| match job {
         Job::HoldVolumes => Some(Outcome::Failed { reason: "no sleep".to_owned() }),
-        _ => Some(well(job)),
+        _ => Some(success_outcome(job)),
     };
     let mut fixture = Fixture::default();
     fixture.see(view_with_volumes(&["pg15"])).run(10, refusing).on(Event::EngineChanged).run(20, refusing);
@@ -258,7 +258,7 @@ fn original_is_taken_over_once_the_host_is_ready_and_before_the_replica_starts()
     let mut fixture = Fixture::default();
     fixture.see(view(&[1], Some(OriginalOrder::TakeOver))).run(10, missing_image(None));
     assert_eq!(fixture.times(&original(), false), [0_u64; 0]);
-    fixture.run(12, |job, _| Some(if *job == original() { delayed() } else { well(job) }));
+    fixture.run(12, |job, _| Some(if *job == original() { delayed() } else { success_outcome(job) }));
     assert!(!fixture.may_start(1), "the original's restart policy may still be enabled");
     assert_eq!(fixture.preparer.findings.originals[&web()].problem.as_deref(), Some("away"));
     assert!(fixture.run_successfully(13).may_start(1));
@@ -268,13 +268,16 @@ fn original_is_taken_over_once_the_host_is_ready_and_before_the_replica_starts()
 #[test]
 fn an_original_is_given_back_once_and_nothing_starts_meanwhile() {
     let mut fixture = Fixture::default();
-    fixture.see(view(&[1], Some(OriginalOrder::Keep))).run(5, |job, _| (*job != original()).then(|| well(job)));
+    fixture
+        .see(view(&[1], Some(OriginalOrder::Keep)))
+        .run(5, |job, _| (*job != original()).then(|| success_outcome(job)));
     fixture.see(view(&[1], Some(OriginalOrder::GiveBack { starts: true })));
     assert_eq!(fixture.times(&original(), false), [0], "two orders never run concurrently");
     fixture.waiting.clear();
     fixture.on(Event::Ended { job: original(), outcome: found(OriginalState::Running) });
     assert!(!fixture.may_start(1));
-    let answer = |job: &Job, _| Some(if *job == original() { found(OriginalState::GivenBack) } else { well(job) });
+    let answer =
+        |job: &Job, _| Some(if *job == original() { found(OriginalState::GivenBack) } else { success_outcome(job) });
     fixture.run(50, answer).on(Event::EngineChanged).run(100, answer);
     assert_eq!(fixture.times(&original(), false), [0, 5]);
 }

@@ -63,8 +63,8 @@ impl AddressCheck {
     /// link's service does not have the data that the workload has stored since the switch.
     pub fn decide_move(&mut self, now: MonotonicTime) -> Option<bool> {
         self.has_moved |= self.verdict().is_some_and(Result::is_ok);
-        let is_young = self.running_since.is_some_and(|since| now.duration_since(since) < REACHED_WITHIN);
-        (self.has_moved || self.last.is_some() || !is_young).then_some(self.has_moved)
+        let has_just_started = self.running_since.is_some_and(|since| now.duration_since(since) < REACHED_WITHIN);
+        (self.has_moved || self.last.is_some() || !has_just_started).then_some(self.has_moved)
     }
 
     #[must_use]

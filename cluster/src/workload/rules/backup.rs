@@ -350,9 +350,9 @@ pub(super) fn settle(known: &mut WorkloadRecord) {
     }
     let Some(run) = known.backups.run else { return };
     let standby = known.ownership.as_ref().and_then(|ownership| ownership.standby);
-    let has_its_hosts =
+    let are_hosts_unchanged =
         known.host_for_backup() == Some(run.owner) && run.standby.is_none_or(|node| standby == Some(node));
-    if !has_its_hosts || known.changed != run.changed {
+    if !are_hosts_unchanged || known.changed != run.changed {
         known.backups.run = None;
     }
 }

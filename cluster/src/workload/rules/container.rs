@@ -37,11 +37,11 @@ pub(super) fn check_definition(records: &WorkloadRecords, name: &Name, program: 
 pub(super) fn check_anchor(records: &WorkloadRecords, name: &Name, spec: &WorkloadSpec) -> Result<(), Refusal> {
     if let Some(known) = records.workloads.get(name) {
         let before = &known.spec.on;
-        let is_doubled = spec.policy.replicas > 1 || spec.has_two_slots();
+        let has_several_replicas = spec.policy.replicas > 1 || spec.has_two_slots();
         let holds = |anchor: &Anchor| {
             let is_widened = spec.has_data() && before.iter().all(|node| spec.on.contains(node));
             let is_moved = !before.is_empty() && *before != spec.on && !(anchor.is_data() && is_widened);
-            (is_moved || is_doubled) && (!anchor.is_data() || known.ownership.is_none())
+            (is_moved || has_several_replicas) && (!anchor.is_data() || known.ownership.is_none())
         };
         let anchors = known.programs_in_use().filter_map(|program| program.containers.as_ref()?.anchor());
         if let Some(anchor) = anchors.chain(known.spec.anchor()).find(holds) {

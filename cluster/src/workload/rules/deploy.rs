@@ -49,12 +49,12 @@ pub(super) fn rollback_target(
     cluster: &dyn ClusterInfo,
 ) -> Option<u32> {
     let history = known.history();
-    let has_not_come_back = |rollout: &&Rollout| {
+    let is_still_rejected = |rollout: &&Rollout| {
         let blames_revision =
             |failure: &Failure| matches!(failure.kind, FailureKind::Replica | FailureKind::Unprepared);
         rollout.state != RolloutState::RolledBack && rollout.rollback_failures.iter().any(blames_revision)
     };
-    let failed = || history.rollouts.iter().rev().take_while(has_not_come_back);
+    let failed = || history.rollouts.iter().rev().take_while(is_still_rejected);
     if cluster.check_level(Level(3)).is_err() || failed().next().is_none() {
         return history.last_proven();
     }
@@ -63,11 +63,11 @@ pub(super) fn rollback_target(
             && data::spec::has_data_of(known, *number)
             && failed().all(|rollout| rollout.fallback != Some(*number))
     };
-    let taken_back = failed().filter(|rollout| rollout.is_manual_rollback).map(|rollout| rollout.revision);
+    let manually_rolled_back = failed().filter(|rollout| rollout.is_manual_rollback).map(|rollout| rollout.revision);
     // A manual rollback may have interrupted a revision's trial. In that case, the revision before it was still
     // serving, so consider that revision too.
-    let served =
-        taken_back.flat_map(|number| [Some(number), history.revision(number).and_then(|revision| revision.previous)]);
+    let served = manually_rolled_back
+        .flat_map(|number| [Some(number), history.revision(number).and_then(|revision| revision.previous)]);
     served.flatten().find(can_run).or_else(|| history.last_proven())
 }
 
@@ -429,8 +429,8 @@ pub(super) fn place(known: &mut WorkloadRecord, entry: Entry, node: NodeId) {
     }
     let revision = known.revision_to_place();
     // A replica that is still running on the node is kept only if it has the same revision.
-    let goes_on = revision == history.active() && before.is_none_or(|placement| placement.revision == revision);
-    let replica_version = if goes_on { known.replica_version } else { entry.version };
+    let keeps_replica = revision == history.active() && before.is_none_or(|placement| placement.revision == revision);
+    let replica_version = if keeps_replica { known.replica_version } else { entry.version };
     known.placements.insert(node, PlacementRecord { replica_version, is_leaving: false, revision });
 }
 

@@ -15,7 +15,7 @@ fn left() -> Predecessor {
 }
 
 /// Predecessors whose choice is not trusted, with the time at which the successor starts.
-fn doubtful() -> [(Predecessor, u64); 3] {
+fn untrusted_predecessors() -> [(Predecessor, u64); 3] {
     [(left(), 1_200), (left(), 30_000), (Predecessor { state: vec![200, 1, 2], ..left() }, 200)]
 }
 
@@ -38,7 +38,7 @@ fn node_list_change_during_a_handover_closes_no_connections() {
 
 #[test]
 fn long_handover_holds_writes_until_every_node_responds() {
-    for (predecessor, ms) in doubtful() {
+    for (predecessor, ms) in untrusted_predecessors() {
         for (of_b, stays) in [(secondary("b", 1), "a"), (primary("b", 2), "b")] {
             let (mut successor, effects) = started(&predecessor, &NODES, ms);
             assert!(successor.holds_writes() && closed(&effects).is_none(), "at {ms}");
@@ -52,17 +52,17 @@ fn long_handover_holds_writes_until_every_node_responds() {
 
 #[test]
 fn unconfirmed_primary_loses_connections_when_demoted_unreachable_or_unlisted() {
-    let heard_others = |nodes: &[&str]| {
+    let with_other_responses = |nodes: &[&str]| {
         let (mut successor, _) = started(&left(), nodes, 30_000);
         let effects = ["b", "c"].map(|node| probed(&mut successor, 30_000, node, secondary(node, 1)));
         (successor, effects.concat())
     };
-    let (mut successor, _) = heard_others(&NODES);
+    let (mut successor, _) = with_other_responses(&NODES);
     assert_eq!(closed(&probed(&mut successor, 30_000, "a", secondary("a", 1))), Some(None));
-    let (mut successor, _) = heard_others(&NODES);
+    let (mut successor, _) = with_other_responses(&NODES);
     let misses = [1, 2, 3].map(|_| probed(&mut successor, 30_000, "a", failed(ProbeErrorKind::Connection)));
     assert_eq!(misses.each_ref().map(|effects| closed(effects)), [None, None, Some(None)]);
-    assert_eq!(closed(&heard_others(&["b", "c"]).1), Some(None), "the primary is no longer listed");
+    assert_eq!(closed(&with_other_responses(&["b", "c"]).1), Some(None), "the primary is no longer listed");
 }
 
 #[test]

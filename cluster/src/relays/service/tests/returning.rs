@@ -12,8 +12,8 @@ use crate::{
 #[test]
 fn registration_is_restored_with_its_route_unless_removed_in_between() {
     const UNREGISTER: NodeRequest = NodeRequest::Unregister { link: LINK, generation: Generation(1) };
-    type Meanwhile = fn(&mut Fixture);
-    let cases: [(&str, Meanwhile, usize); 4] = [
+    type InterimAction = fn(&mut Fixture);
+    let cases: [(&str, InterimAction, usize); 4] = [
         ("nothing", |_| {}, 1),
         ("withdrawn", |fixture| _ = fixture.ask(11, UNREGISTER, GrantVerification::Absent), 0),
         ("revoked", |fixture| _ = fixture.on(revoked(9, &[(1, u64::MAX)])), 0),

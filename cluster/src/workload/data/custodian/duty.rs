@@ -152,7 +152,7 @@ impl JobInputs<'_> {
         let term = ownership.term;
         if let Origin::Moved(last_copy) = ownership.origin
             && !ownership.replaced.contains_key(&self.me)
-            && !self.has_failed_to_stand_by()
+            && !self.has_failed_to_become_standby()
         {
             return RequiredJob::Run(Job::StandBy { term, sent_for_move: Some(last_copy) });
         }
@@ -160,7 +160,7 @@ impl JobInputs<'_> {
     }
 
     /// Whether the copier found that this host did not send the move's final copy, or that its files have changed.
-    fn has_failed_to_stand_by(&self) -> bool {
+    fn has_failed_to_become_standby(&self) -> bool {
         let Some(failed) = self.failed else { return false };
         match failed.job {
             Job::StandBy { .. } => matches!(failed.trouble.kind, TroubleKind::Occupied | TroubleKind::Lost),

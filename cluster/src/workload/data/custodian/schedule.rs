@@ -136,8 +136,8 @@ impl Schedule {
                 Some((tries.retry_at, transfer))
             }
             ChangeStep::Stopping => {
-                let has_sent_rest = recorded.is_some_and(|copy| copy.report.ends_move == for_move);
-                if !has_sent_rest {
+                let has_sent_final_copy = recorded.is_some_and(|copy| copy.report.ends_move == for_move);
+                if !has_sent_final_copy {
                     let reason = "the copy was interrupted before the replica stopped".to_owned();
                     tries.trouble = Some(DataTrouble { kind: TroubleKind::Failed, reason, of_move: for_move });
                 }
@@ -189,14 +189,14 @@ impl Schedule {
 impl Receiver {
     fn record_failure(&mut self, turn: Turn, view: &DataView, trouble: DataTrouble) {
         self.failures = self.failures.saturating_add(1);
-        let may_pass = trouble.kind == TroubleKind::Failed;
-        let first_wait = if may_pass { RETRY_SOON } else { RETRY_LATER };
+        let is_transient = trouble.kind == TroubleKind::Failed;
+        let first_wait = if is_transient { RETRY_SOON } else { RETRY_LATER };
         let longest_wait = view.copy_every.min(RETRY_MAX);
         let wait = backoff(&turn, self.failures, first_wait, longest_wait);
         self.retry_at = turn.now.saturating_add(wait);
 
         // A single transient failure is normal while a replica starts or the other node reloads, so it is not reported.
-        let is_normal = may_pass && self.failures == 1;
+        let is_normal = is_transient && self.failures == 1;
         self.trouble = if is_normal { None } else { Some(trouble) };
     }
 }
@@ -206,8 +206,8 @@ impl MoveTries {
         self.failures = self.failures.saturating_add(1);
         self.retry_at = turn.now.saturating_add(RETRY_SOON);
 
-        let may_pass = trouble.kind == TroubleKind::Failed;
-        let may_try_again = may_pass && copies::is_at_step(view, ChangeStep::Copying) && self.failures < MOVE_TRIES;
+        let is_transient = trouble.kind == TroubleKind::Failed;
+        let may_try_again = is_transient && copies::is_at_step(view, ChangeStep::Copying) && self.failures < MOVE_TRIES;
         if !may_try_again {
             self.trouble = Some(DataTrouble { of_move: Some(self.id), ..trouble });
         }

@@ -157,8 +157,8 @@ impl Standing {
         // If the record is unreadable, report the error so that operators see it. The exception is when the owner is
         // uncertain after a cluster restore, because the leader would conclude from the report that this host has no
         // record.
-        let tells_why_unread = self.trouble.is_some() && !ownership.is_doubted;
-        if !self.has_read_record && !tells_why_unread {
+        let reports_read_error = self.trouble.is_some() && !ownership.is_doubted;
+        if !self.has_read_record && !reports_read_error {
             return None;
         }
 

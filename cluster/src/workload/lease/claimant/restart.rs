@@ -31,7 +31,7 @@ impl Claimant {
         };
         let was_wanted = matches!(self.phase, Phase::Holding { .. }) && !self.is_unprepared;
         if was_wanted && self.policy.admits(self.me) {
-            let starts_again = match cause {
+            let should_restart = match cause {
                 Cause::Exited => {
                     let fails_often = self.count_failure(now);
                     !fails_often
@@ -39,7 +39,7 @@ impl Claimant {
                 Cause::Replaced => true,
                 Cause::Kept => false,
             };
-            if starts_again {
+            if should_restart {
                 // Skip polling the voters. Their promises are to this node, so they do not block its next epoch.
                 self.claim_next_epoch(now, effects);
                 return;

@@ -87,9 +87,9 @@ fn last_copy(owned: OwnershipFacts<'_>, change: OwnerChange) -> Option<CopyRepor
     let owner = owned.ownership.owner;
     let received = owned.copy(change.to)?;
     let sent = owned.report(owner)?.copy?;
-    let both_end_the_move = received.ends_move == Some(change.id) && sent.ends_move == Some(change.id);
+    let are_both_final = received.ends_move == Some(change.id) && sent.ends_move == Some(change.id);
     let has_stopped = if owned.facts.record.has_lease() { !owned.facts.runs_on(owner) } else { owned.is_stop_proved() };
-    (both_end_the_move && sent.generation == received.generation && has_stopped).then_some(received)
+    (are_both_final && sent.generation == received.generation && has_stopped).then_some(received)
 }
 
 /// The node that prevents the move from succeeding, and the reason.

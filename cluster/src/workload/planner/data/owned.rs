@@ -44,8 +44,8 @@ impl<'a> OwnershipFacts<'a> {
     pub(super) fn copy(self, node: NodeId) -> Option<CopyReport> {
         let report = self.report(node)?;
         let trouble = report.trouble.as_ref().map(|trouble| trouble.kind);
-        let is_spoiled = matches!(trouble, Some(TroubleKind::Lost | TroubleKind::Occupied));
-        if is_spoiled || report.role != Some(DataRole::Standby) {
+        let is_data_unusable = matches!(trouble, Some(TroubleKind::Lost | TroubleKind::Occupied));
+        if is_data_unusable || report.role != Some(DataRole::Standby) {
             return None;
         }
         report.copy.filter(|copy| copy.generation.term <= self.ownership.term)
@@ -67,8 +67,8 @@ impl<'a> OwnershipFacts<'a> {
         if self.ownership.receivers().any(is_ahead) {
             return Some(SET_BACK);
         }
-        let runs_none = self.facts.planner.last_report(owner).is_some_and(|report| !report.is_host);
-        runs_none.then_some("its host runs no workloads")
+        let is_not_host = self.facts.planner.last_report(owner).is_some_and(|report| !report.is_host);
+        is_not_host.then_some("its host runs no workloads")
     }
 
     /// Whether the owner is reachable and able to send its data.

@@ -80,8 +80,8 @@ fn check_limits(owned: OwnershipFacts<'_>, to: NodeId, copy: CopyReport) -> Resu
     let is_of_owner = copy.generation.term >= ownership.since || ownership.origin == Origin::Moved(copy.generation);
     let is_good_enough = is_of_owner && loss <= Duration::from_secs(max_loss.into());
 
-    let silence_left = Duration::from_secs(promote_after.into()).saturating_sub(facts.time_since(seen.alive));
-    let left = silence_left.max(seen.wrote.duration_since(facts.now));
+    let time_until_promotion = Duration::from_secs(promote_after.into()).saturating_sub(facts.time_since(seen.alive));
+    let left = time_until_promotion.max(seen.wrote.duration_since(facts.now));
     if is_good_enough && left.is_zero() {
         Ok(())
     } else if seen.alive >= facts.now {
@@ -178,8 +178,8 @@ fn wait_or_abort(owned: OwnershipFacts<'_>, change: OwnerChange, reason: Reason)
     let record = owned.facts.record;
     let is_closing = change.step == ChangeStep::Closing && owned.report(change.to).is_some();
     let may_outlast_lease = is_closing && (!record.has_lease() || record.unconfirmed().is_some());
-    let replica_lasts = if may_outlast_lease { OUTLIVES_REMOVAL } else { record.lease.terms.duration };
-    if owned.stalled_for() < CLOSED_STALLS_AFTER + replica_lasts + owned.time_to_stop() {
+    let replica_lifetime = if may_outlast_lease { OUTLIVES_REMOVAL } else { record.lease.terms.duration };
+    if owned.stalled_for() < CLOSED_STALLS_AFTER + replica_lifetime + owned.time_to_stop() {
         Answer::NotYet(reason)
     } else if is_closing {
         let owner = owned.ownership.owner;

@@ -47,10 +47,10 @@ fn observe_owner(owned: OwnershipFacts<'_>, seen: &mut SeenData) {
     // Without that proof, assume that the owner is alive now.
     let may_run_unseen = watching_voters < record.lease.majority() || record.unconfirmed().is_some();
     let last_report = planner.reports.get(&owned.ownership.owner).map(|heard| heard.last);
-    let last_sign = if may_run_unseen { Some(now) } else { last_report };
-    if let Some(last_sign) = last_sign {
-        seen.alive = seen.alive.max(last_sign);
-        seen.wrote = seen.wrote.max(last_sign);
+    let last_activity = if may_run_unseen { Some(now) } else { last_report };
+    if let Some(last_activity) = last_activity {
+        seen.alive = seen.alive.max(last_activity);
+        seen.wrote = seen.wrote.max(last_activity);
     }
 }
 

@@ -218,8 +218,8 @@ fn check_roots(records: &WorkloadRecords, name: &Name, spec: &WorkloadSpec, root
         ));
     }
     let meets = |other: &WorkloadRecord| {
-        let is_there = |node| other.spec.on.contains(node) || other.data_nodes().contains(node);
-        (is_copied || other.spec.on.len() > 1) && spec.on.iter().any(is_there)
+        let uses_node = |node| other.spec.on.contains(node) || other.data_nodes().contains(node);
+        (is_copied || other.spec.on.len() > 1) && spec.on.iter().any(uses_node)
     };
     for (other, known) in
         records.workloads.iter().filter(|(other, record)| !roots.is_empty() && *other != name && meets(record))

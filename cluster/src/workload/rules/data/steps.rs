@@ -28,7 +28,7 @@ pub(crate) fn advance(
     cluster: &dyn ClusterInfo,
 ) -> Option<String> {
     let has_command = known.history.command.run.is_some();
-    let is_at_rest = known.adoption_under_way().is_none();
+    let has_no_adoption = known.adoption_under_way().is_none();
     let is_for_restore = known.is_promoting_for_restore();
     let may_get_copies = match &step {
         DataStep::Begun { to, .. } | DataStep::Receivers { next: Some(to), .. } => known.may_get_copies(*to),
@@ -51,7 +51,7 @@ pub(crate) fn advance(
             ownership.replaced.remove(&node);
             return Some(format!("has no data left on {}", name_of(node, cluster)));
         }
-        (DataStep::Begun { to, cause }, None) if is_at_rest => {
+        (DataStep::Begun { to, cause }, None) if has_no_adoption => {
             begin_change(known, entry, to, cause);
             let to = name_of(to, cluster);
             return Some(if is_move(cause) {
@@ -78,9 +78,9 @@ pub(crate) fn advance(
         ) => {
             commit(known, entry, origin, cluster);
             let how = if change?.cause == ChangeCause::AutomaticPromotion { " automatically" } else { "" };
-            let lack = if matches!(origin, Origin::Promoted(_)) { "" } else { " and lacks a mount or a directory" };
+            let missing = if matches!(origin, Origin::Promoted(_)) { "" } else { " and lacks a mount or a directory" };
             return Some(format!(
-                "has {} promoted{how}, with a copy that is {age_seconds} s old{lack}; it loses what {owner} has \
+                "has {} promoted{how}, with a copy that is {age_seconds} s old{missing}; it loses what {owner} has \
                  written since",
                 name_of(change?.to, cluster)
             ));
@@ -123,8 +123,8 @@ pub(crate) fn advance(
 /// under an earlier lease revision.
 fn commit(known: &mut WorkloadRecord, entry: Entry, origin: Origin, cluster: &dyn ClusterInfo) -> Option<()> {
     let roots = known.data_roots();
-    let has_come = |root: &DataRoot| roots.iter().any(|outer| outer.contains(root));
-    let is_stale = |revision: &&Revision| !revision.template.program.data_roots().iter().all(has_come);
+    let is_transferred = |root: &DataRoot| roots.iter().any(|outer| outer.contains(root));
+    let is_stale = |revision: &&Revision| !revision.template.program.data_roots().iter().all(is_transferred);
     let stale = known.history.revisions.iter().filter(is_stale).map(|revision| revision.number).collect_set();
     let ownership = known.ownership.as_deref_mut()?;
     let old = ownership.owner;
