@@ -1,4 +1,4 @@
-//! Validates and applies the actions with which operators and the leader change an update run.
+//! Validates and applies the actions that operators and the leader use to change an update run.
 
 use std::collections::{BTreeMap, BTreeSet};
 

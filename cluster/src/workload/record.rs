@@ -136,7 +136,7 @@ pub struct PlacementRecord {
     pub replica_version: Version,
     /// Whether the node must stop its replica. The placement is removed once the replica is proven to have stopped.
     pub is_leaving: bool,
-    /// The number of the revision with which its replica starts; 0 while the workload has no history.
+    /// The number of the revision that its replica starts with; 0 while the workload has no history.
     #[serde(default, with = "Since::<2>")]
     pub revision: u32,
 }

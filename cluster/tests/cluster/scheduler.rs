@@ -104,8 +104,8 @@ impl Leader {
 fn backup_is_due_nightly_on_request_and_after_backoff() {
     for (what, log, since, expected) in [
         ("the first night", BackupLog::default(), 60, minute(120)),
-        ("data that came after the night", BackupLog::default(), 180, minute(1_440 + 120)),
-        ("a backup before the night", succeeded(119), 0, minute(120)),
+        ("data added after the nightly backup time", BackupLog::default(), 180, minute(1_440 + 120)),
+        ("a backup before the nightly backup time", succeeded(119), 0, minute(120)),
         ("a backup that ended on the minute", succeeded(120), 0, minute(1_440 + 120)),
         ("a backup in the evening", succeeded(1_400), 0, minute(1_440 + 120)),
         ("a first failure", failed(130, 1), 0, minute(140)),

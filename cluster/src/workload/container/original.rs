@@ -57,7 +57,7 @@ impl Original {
     }
 }
 
-/// An original, and who controls it.
+/// An original (an adopted container or project), and who controls it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Adoption {
     pub original: Original,

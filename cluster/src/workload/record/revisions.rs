@@ -44,7 +44,7 @@ impl WorkloadRecord {
         })
     }
 
-    /// The number of the revision with which a replica starts on a node.
+    /// The number of the revision that a replica starts with on a node.
     #[must_use]
     pub fn revision_on(&self, node: NodeId) -> u32 {
         self.placement_on(node).map_or(self.history.active(), |placement| placement.revision).max(1)

@@ -107,14 +107,14 @@ fn in_use(record: &WorkloadRecord) -> impl Iterator<Item = &SecretUse> {
     programs_in_use(record).flat_map(|program| &program.secrets)
 }
 
-/// The programs with which a replica of the workload may start, now or in an automatic rollback.
+/// The programs that a replica of the workload may start with, now or in an automatic rollback.
 fn programs_in_use(record: &WorkloadRecord) -> impl Iterator<Item = &ProgramSpec> {
     let numbers: BTreeSet<u32> = record.revisions_in_use().chain(record.history.last_proven()).collect_set();
     let revisions = record.history.revisions.iter().filter(move |revision| numbers.contains(&revision.number));
     revisions.map(|revision| &revision.template.program)
 }
 
-/// The definitions with which a replica of the workload may start, now or in an automatic rollback.
+/// The definitions that a replica of the workload may start with, now or in an automatic rollback.
 fn definitions_in_use(record: &WorkloadRecord) -> impl Iterator<Item = Version> {
     programs_in_use(record).filter_map(ProgramSpec::definition)
 }

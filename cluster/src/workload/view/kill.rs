@@ -1,4 +1,4 @@
-//! The message with which a node reports that it had to kill a replica.
+//! The message that a node sends when it has to kill a replica.
 
 use core::{fmt, time::Duration};
 
