@@ -10,7 +10,7 @@ use postroad_core::time::MonotonicTime;
 use super::ingress::{HttpAddress, scheme};
 use crate::id::LinkId;
 
-/// The minimum interval between checks of an address, so that frequent status queries add no extra load on the workload.
+/// The minimum interval between checks of an address, so that frequent status queries add no load to the workload.
 const CHECK_PAUSE: Duration = Duration::from_secs(2);
 
 /// The maximum age of a result that is still shown during the next check, measured when that check starts.
