@@ -46,7 +46,7 @@ const RO_PORT: u16 = 6433;
 
 /// How long faults are injected, and how long the system then has to recover.
 const FAULTS_DURATION: Duration = Duration::from_mins(1);
-const CALM: Duration = Duration::from_secs(15);
+const QUIET_DURATION: Duration = Duration::from_secs(15);
 /// How often the checks run.
 const CHECK_INTERVAL: Duration = Duration::from_millis(10);
 
@@ -118,7 +118,7 @@ async fn live(seed: u64, settings: Settings) -> Outcomes {
     let mut next = began + Duration::from_secs(5);
     while began.elapsed() < FAULTS_DURATION {
         if Instant::now() >= next {
-            let wait_ms = events.happen();
+            let wait_ms = events.trigger_next();
             next = Instant::now() + Duration::from_millis(wait_ms);
         }
         sleep(CHECK_INTERVAL).await;
@@ -126,7 +126,7 @@ async fn live(seed: u64, settings: Settings) -> Outcomes {
     }
     events.heal();
     let calm = Instant::now();
-    while calm.elapsed() < CALM {
+    while calm.elapsed() < QUIET_DURATION {
         sleep(CHECK_INTERVAL).await;
         check_connections(&balancers, &check);
     }

@@ -71,7 +71,7 @@ struct State {
     failure: Option<Failure>,
     /// Operations left before power fails.
     left: Option<u64>,
-    powerless: bool,
+    is_powered_off: bool,
     counts: Counts,
     condition: condition::Condition,
 }
@@ -123,7 +123,7 @@ impl SimDisk {
         state.condition.deferred.clear();
         state.failure = None;
         state.left = None;
-        state.powerless = false;
+        state.is_powered_off = false;
     }
 
     /// The process dies, but not the host: every write survives, and the handles of this incarnation fail.
@@ -132,7 +132,7 @@ impl SimDisk {
         state.incarnation += 1;
         state.condition.deferred.clear();
         state.left = None;
-        state.powerless = false;
+        state.is_powered_off = false;
     }
 
     /// The disk is replaced by an empty one; the handles of this incarnation fail from here on.
@@ -148,7 +148,7 @@ impl SimDisk {
     pub fn stop_at(&self, operation: Option<u64>) {
         let mut state = self.lock();
         state.left = operation;
-        state.powerless = false;
+        state.is_powered_off = false;
     }
 
     /// Sets or clears the failure mode.
@@ -189,7 +189,7 @@ impl SimDisk {
         if state.incarnation != self.incarnation {
             return Err(io::Error::other("fenced: this incarnation of the node has crashed"));
         }
-        if state.powerless {
+        if state.is_powered_off {
             return Err(io::Error::other("power has failed"));
         }
         Ok(state)
@@ -266,9 +266,9 @@ impl State {
         self.counts.digest = digest;
         if let Some(left) = &mut self.left {
             *left = left.saturating_sub(1);
-            self.powerless = *left == 0;
+            self.is_powered_off = *left == 0;
         }
-        self.powerless
+        self.is_powered_off
     }
 }
 

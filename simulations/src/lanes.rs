@@ -98,7 +98,7 @@ impl LaneTap {
             let attacker = SimNetwork { fabric: fabric.clone(), host: ATTACKER, incarnation, worker: None };
             let greeting = Vec::new();
             let unparsed = Some(Vec::new());
-            Box::new(Tapped { read, tap: own.clone(), relay, attacker, greeting, unparsed, suffered: None })
+            Box::new(Tapped { read, tap: own.clone(), relay, attacker, greeting, unparsed, applied_tampering: None })
         }));
         tap
     }
@@ -124,7 +124,7 @@ struct Tapped {
     greeting: Vec<u8>,
     /// The received part of the next record. `None` in the direction that carries acknowledgments.
     unparsed: Option<Vec<u8>>,
-    suffered: Option<Tampering>,
+    applied_tampering: Option<Tampering>,
 }
 
 impl Tapped {
@@ -148,14 +148,14 @@ impl Tapped {
     fn tamper(&mut self, bytes: &mut [u8]) -> usize {
         let mut state = lock(&self.tap.0);
         let tampering = Host::of(self.relay.ip()).and_then(|host| state.tampering.get(&host).copied());
-        let Some(tampering) = tampering.filter(|_| self.suffered.is_none()) else { return bytes.len() };
+        let Some(tampering) = tampering.filter(|_| self.applied_tampering.is_none()) else { return bytes.len() };
         let before = std::mem::replace(&mut state.last, bytes.to_vec());
         if before.is_empty() || state.rng.random_bool(0.5) {
             return bytes.len();
         }
         let at = state.rng.random_range(0..bytes.len());
         state.seen.tampered += 1;
-        self.suffered = Some(tampering);
+        self.applied_tampering = Some(tampering);
         match tampering {
             Tampering::Reset | Tampering::Truncate | Tampering::Swallow => return at,
             Tampering::Alter => bytes[at] ^= 1,
@@ -179,14 +179,14 @@ async fn replay(tap: LaneTap, attacker: SimNetwork, relay: SocketAddr, greeting:
 
 impl TcpRead for Tapped {
     fn poll_readable(&mut self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        match self.suffered {
+        match self.applied_tampering {
             Some(Tampering::Reset | Tampering::Truncate) => Poll::Ready(Ok(())),
             _ => self.read.poll_readable(context),
         }
     }
 
     fn try_read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        let count = match self.suffered {
+        let count = match self.applied_tampering {
             Some(Tampering::Reset) => return Err(ErrorKind::ConnectionReset.into()),
             Some(Tampering::Truncate) => 0,
             _ => self.read.try_read(buffer)?,
@@ -201,7 +201,8 @@ impl TcpRead for Tapped {
         }
         lock(&self.tap.0).seen.reads += 1;
         self.inspect(&buffer[..count]);
-        let passed = if self.suffered == Some(Tampering::Swallow) { 0 } else { self.tamper(&mut buffer[..count]) };
+        let passed =
+            if self.applied_tampering == Some(Tampering::Swallow) { 0 } else { self.tamper(&mut buffer[..count]) };
         if passed == 0 { Err(ErrorKind::WouldBlock.into()) } else { Ok(passed) }
     }
 }

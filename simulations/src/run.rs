@@ -162,7 +162,7 @@ struct Simulation {
     ordering: Option<orders::OrderRun>,
     data_run: Option<data::DataRun>,
     /// How long the next control node that votes goes down.
-    ambush: Option<Duration>,
+    next_voter_downtime: Option<Duration>,
     faulty_until: Instant,
     datagrams: Arc<AtomicU64>,
     began: Instant,
@@ -202,7 +202,7 @@ impl Simulation {
             update: updates::Update::default(),
             ordering: None,
             data_run: None,
-            ambush: None,
+            next_voter_downtime: None,
             faulty_until: Instant::now(),
             datagrams,
             began: Instant::now(),
@@ -330,7 +330,7 @@ impl Simulation {
                     self.down(leader, Duration::from_millis(for_ms), World::crash);
                     // Votes that were cast before do not count.
                     while self.votes.try_recv().is_ok() {}
-                    self.ambush = Some(Duration::from_millis(voter_for_ms));
+                    self.next_voter_downtime = Some(Duration::from_millis(voter_for_ms));
                 }
             }
             Fault::Drain { host, for_ms } => {
@@ -399,7 +399,7 @@ impl Simulation {
 
     /// A control node has voted; an election fault takes it down at that moment.
     fn voted(&mut self, node: NodeId) {
-        if let (Some(index), Some(duration)) = (self.world.index_of(node), self.ambush.take()) {
+        if let (Some(index), Some(duration)) = (self.world.index_of(node), self.next_voter_downtime.take()) {
             self.down(index, duration, World::crash);
         }
     }
@@ -407,7 +407,7 @@ impl Simulation {
     /// Ends all faults.
     async fn quiet(&mut self) {
         self.log.note(format_args!("quiet"));
-        self.ambush = None;
+        self.next_voter_downtime = None;
         self.schedule.retain(|_, step| matches!(step, Step::Check | Step::Command | Step::Reload(_) | Step::Supervise));
         for index in 0..RELAYS {
             self.plan(Instant::now(), Step::Drain(index, false));

@@ -40,7 +40,7 @@ const SETTLE_TIME: Duration = Duration::from_secs(100);
 const DEAD_FOR: Duration = Duration::from_secs(15);
 
 /// How long the connections to a removed relay may take to close.
-const CLOSING: Duration = Duration::from_secs(3);
+const CLOSE_WITHIN: Duration = Duration::from_secs(3);
 
 const SECOND: Duration = Duration::from_secs(1);
 
@@ -240,7 +240,7 @@ async fn remove_relay(fleet: &mut Fleet, meter: &Meter, column: &mut Column) -> 
     let host = fleet.world.hosts[relay].host;
     fleet.world.crash(relay);
     fleet.world.propose(Action::NodeRemove { node }).await.map_err(|refusal| refusal.to_string())?;
-    sleep(CLOSING).await;
+    sleep(CLOSE_WITHIN).await;
     let listener = fleet.world.fabric.boot(host).tcp_listen(SocketAddr::new(host.ip(), PORT));
     let listener = listener.map_err(|error| error.to_string())?;
     meter.take();

@@ -42,7 +42,7 @@ struct Releases {
     defect: Option<ReleaseDefect>,
     received_bytes: u64,
     /// The partial archives that have received corrupt bytes.
-    spoiled: BTreeSet<Digest>,
+    corrupted: BTreeSet<Digest>,
 }
 
 fn now<T: Send + 'static>(result: Result<T, Refusal>) -> ReleaseFuture<T> {
@@ -141,8 +141,8 @@ impl ReleaseStore for SimReleases {
             held.is_whole = held.bytes == total;
         }
         let held = *held;
-        releases.spoiled.extend((bytes.first() == Some(&1)).then_some(id));
-        if held.is_whole && releases.spoiled.remove(&id) {
+        releases.corrupted.extend((bytes.first() == Some(&1)).then_some(id));
+        if held.is_whole && releases.corrupted.remove(&id) {
             releases.held.remove(&id);
             return now(Err(damaged("its hash is wrong")));
         }

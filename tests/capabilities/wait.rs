@@ -12,7 +12,7 @@ use serde_json::Value;
 const PATIENCE: Duration = Duration::from_mins(5);
 
 /// Each look starts the program, which takes processor time from the nodes.
-const BETWEEN_LOOKS: Duration = Duration::from_millis(500);
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Repeats a command on a host until its data is as wanted, and returns that data.
 #[track_caller]
@@ -25,7 +25,7 @@ pub(crate) fn until(hosts: &Hosts, host: usize, line: &str, wanted: impl Fn(&Val
             return data.clone();
         }
         assert!(Instant::now() < deadline, "{line} on host {host}: {}", output.text);
-        thread::sleep(BETWEEN_LOOKS);
+        thread::sleep(POLL_INTERVAL);
     }
 }
 

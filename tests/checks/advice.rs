@@ -136,8 +136,9 @@ fn every_suggested_command_exists_and_is_complete() {
 
 #[test]
 fn detects_unknown_or_incomplete_commands() {
-    let wrongs = ["relay reinstall x", "node remov x", "join --advertise x:1", "token create --role operator"];
-    for line in wrongs.into_iter().chain(["explain link NAME"]) {
+    let invalid_commands =
+        ["relay reinstall x", "node remov x", "join --advertise x:1", "token create --role operator"];
+    for line in invalid_commands.into_iter().chain(["explain link NAME"]) {
         assert!(command_error(line).is_some(), "{line}");
     }
     let whole = ["relay show {name}", "link retarget {} --to {before}", "node", "node remove", "setting set {} {}"];

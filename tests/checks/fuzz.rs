@@ -207,5 +207,5 @@ fn journal_is_recovered_or_rejected_at_every_crash_point() {
 
 #[test]
 fn database_files() {
-    stored::altered_databases_open_or_say_why(400);
+    stored::altered_databases_open_or_report_an_error(400);
 }

@@ -94,8 +94,9 @@ fn edges(source: &Source) -> Vec<Violation> {
         if !matches!(section, "dependencies" | "build-dependencies") || named.is_empty() {
             continue;
         }
-        let law = IMPORTS.iter().find(|import| import.library == named);
-        if let Some(Import { allowed, why, .. }) = law.filter(|law| !has_prefix(&source.path, law.allowed))
+        let import_rule = IMPORTS.iter().find(|import| import.library == named);
+        if let Some(Import { allowed, why, .. }) =
+            import_rule.filter(|import_rule| !has_prefix(&source.path, import_rule.allowed))
             && !MANIFEST_EXCEPTIONS.contains(&(named, &source.path))
         {
             let instead = format!("only {} may depend on it", allowed.join(" and "));

@@ -67,7 +67,7 @@ fn mariadb_sees_client_address_and_balancer_follows_failover_by_epoch() {
     assert_eq!(asked(balancer.ro, &[], "SELECT @@server_id, @@read_only"), "2\t1");
     the_node_sees_the_client(&cluster, &balancer);
     active_sessions_are_counted(&cluster, &balancer);
-    a_node_that_takes_no_header_from_this_address_says_so(&cluster);
+    a_rejected_proxy_header_is_reported(&cluster);
     tls_goes_from_the_client_to_the_node(&cluster, &balancer);
     probes_accept_the_certificates_of_the_manual(&cluster);
     two_writable_nodes_are_refused_until_one_has_a_higher_epoch(&cluster, &balancer);
@@ -102,7 +102,7 @@ fn active_sessions_are_counted(cluster: &Mariadb, balancer: &Balancer) {
     open.wait().unwrap();
 }
 
-fn a_node_that_takes_no_header_from_this_address_says_so(cluster: &Mariadb) {
+fn a_rejected_proxy_header_is_reported(cluster: &Mariadb) {
     let monitor = format!("user = \"monitor\"\npassword = \"{MONITOR_PASSWORD}\"");
     let without_source = Balancer::start("engine = \"mariadb\"", &cluster.lines(), &monitor, "");
     let node = without_source.reported("1", "probe_error_code", "HANDSHAKE_CLOSED");
@@ -185,7 +185,7 @@ fn default_servers_keep_roles_during_monitor_errors_and_replicas_get_no_writes()
     cluster.follow(1);
     let balancer = balance(&cluster, "en");
     balancer.settle("1", &["2"]);
-    trouble_of_the_monitor_stays_unnoticed(&cluster, &balancer);
+    monitor_errors_do_not_affect_clients(&cluster, &balancer);
 
     let no_primary = |part: &str| {
         until(part, || balancer.status()["no_primary"].as_str().filter(|why| why.contains(part)).map(drop));
@@ -208,7 +208,7 @@ fn default_servers_keep_roles_during_monitor_errors_and_replicas_get_no_writes()
     balancer.settle("2", &[]);
 }
 
-fn trouble_of_the_monitor_stays_unnoticed(cluster: &Mariadb, balancer: &Balancer) {
+fn monitor_errors_do_not_affect_clients(cluster: &Mariadb, balancer: &Balancer) {
     let mut open = session(balancer.rw);
     let mut typed = open.stdin.take().unwrap();
     let generation = balancer.status()["generation"].clone();
@@ -241,11 +241,11 @@ fn trouble_of_the_monitor_stays_unnoticed(cluster: &Mariadb, balancer: &Balancer
     assert_eq!(open.wait_with_output().unwrap().stdout, b"still open\n");
 
     // Only a few of the fifteen probes attempt to log in.
-    let demanding = balance_with(cluster, "en", "tls = \"required\"");
-    demanding.reported("1", "probe_error", "the node does not support TLS");
-    until("more probes have run", || (demanding.node("1")["failures"].as_u64()? >= 15).then_some(()));
+    let tls_required = balance_with(cluster, "en", "tls = \"required\"");
+    tls_required.reported("1", "probe_error", "the node does not support TLS");
+    until("more probes have run", || (tls_required.node("1")["failures"].as_u64()? >= 15).then_some(()));
     let logins = cluster.log(0).matches("Access denied for user 'postroad-declined'").count() as u64;
-    let probes = demanding.node("1")["failures"].as_u64().unwrap();
+    let probes = tls_required.node("1")["failures"].as_u64().unwrap();
     assert!((1..=probes / 2).contains(&logins), "{logins} logins in {probes} probes");
     let errors = "SELECT IFNULL(SUM(count_handshake_errors), 0) FROM performance_schema.host_cache";
     assert_eq!(cluster.ask(0, errors), "0");

@@ -416,8 +416,8 @@ fn both_connections_use_keepalives_and_half_close_propagates_both_ways() {
     let (taker, taken) = mpsc::channel();
     node.state.lock().unwrap().taker = Some(taker);
     // Use a long timeout, because a probe that times out on a busy machine would close the write connections.
-    let patient = MONITOR.replace("timeout_ms = 2000", "timeout_ms = 30000");
-    let balancer = balance_by(&patient, "", &node.line());
+    let long_timeouts = MONITOR.replace("timeout_ms = 2000", "timeout_ms = 30000");
+    let balancer = balance_by(&long_timeouts, "", &node.line());
     leads(&balancer, "n1");
     let open = || {
         let client = connect_from("127.0.0.5", balancer.rw);

@@ -523,8 +523,8 @@ fn tls_is_end_to_end_and_scram_channel_binding_works() {
     assert!(without_password.log().contains("started"), "the log should be next to the configuration file");
 
     // A certificate from another CA and a wrong password are both rejected, and the node reports the specific error.
-    let strange = cluster.path("server.crt");
-    let wrong_ca = format!("{}tls_ca = \"{}\"\n", monitor(), strange.display());
+    let other_ca = cluster.path("server.crt");
+    let wrong_ca = format!("{}tls_ca = \"{}\"\n", monitor(), other_ca.display());
     let wrong_password = monitor().replace(MONITOR_PASSWORD, "guessing");
     for (monitor, code) in [(wrong_ca, "TLS_FAILURE"), (wrong_password, "AUTHENTICATION_REFUSED")] {
         let other = Balancer::start("engine = \"postgres\"", &nodes(&cluster, &[0]), &monitor, "");
@@ -563,10 +563,11 @@ fn a_balancer_starts_before_its_nodes() {
         "{log}"
     );
     let proxy = "engine = \"postgres\"\nsource = \"203.0.113.9\"\nlanguage = \"fr\"";
-    let astray = Balancer::start(proxy, &nodes(&cluster, &[0]), &monitor(), "");
-    let node = until("a probe fails", || Some(astray.node("db-1")).filter(|node| !node["probe_error"].is_null()));
+    let misconfigured = Balancer::start(proxy, &nodes(&cluster, &[0]), &monitor(), "");
+    let node =
+        until("a probe fails", || Some(misconfigured.node("db-1")).filter(|node| !node["probe_error"].is_null()));
     assert_eq!(node["probe_error_code"], "SOURCE_UNUSABLE", "{node}");
-    let refused = reached(astray.rw).unwrap_err();
+    let refused = reached(misconfigured.rw).unwrap_err();
     assert!(refused.contains("aucun nœud disponible pour les connexions RW"), "{refused}");
 }
 
@@ -585,7 +586,7 @@ fn common_setups_work_and_missing_privileges_are_reported() {
     balancer.settle("db-1", &["db-2", "db-3"]);
     queries_on_replicas_are_cancelled(&cluster, &balancer);
     certificates_of_the_manual_are_accepted(&cluster);
-    trouble_with_the_account_closes_nothing(&cluster, &balancer);
+    account_errors_close_no_connections(&cluster, &balancer);
 }
 
 fn queries_on_replicas_are_cancelled(cluster: &PostgresCluster, balancer: &Balancer) {
@@ -626,7 +627,7 @@ fn certificates_of_the_manual_are_accepted(cluster: &PostgresCluster) {
     cluster.ask(0, "SELECT pg_reload_conf()");
 }
 
-fn trouble_with_the_account_closes_nothing(cluster: &PostgresCluster, balancer: &Balancer) {
+fn account_errors_close_no_connections(cluster: &PostgresCluster, balancer: &Balancer) {
     let session = Session::open(balancer.rw);
     let connect = "CONNECT ON DATABASE postgres";
     let table = [

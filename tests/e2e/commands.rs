@@ -361,12 +361,12 @@ fn three_control_nodes_survive_losing_one_and_it_rejoins() {
 
     // Kill the leader. The other nodes elect a new one, and the status shows it.
     hosts.signal(0, Signal::KILL);
-    let led = |status: &Value| status["control"]["leader"].as_u64().is_some_and(|leader| leader > 1);
-    hosts.until(1, "status", led);
+    let has_new_leader = |status: &Value| status["control"]["leader"].as_u64().is_some_and(|leader| leader > 1);
+    hosts.until(1, "status", has_new_leader);
     hosts.until(1, "setting set flow_wait_seconds 90", |_| true);
     hosts.until(2, "status", |status| {
         let silent = status["problems"].as_array().unwrap().iter().find(|problem| problem["code"] == "CONTROL_SILENT");
-        led(status)
+        has_new_leader(status)
             && status["can_lose"]["controls"] == 0
             && silent.is_some_and(|problem| problem["subject"] == "control ams-1")
     });

@@ -38,7 +38,7 @@ const PAGES: [(&str, &str); 16] = [
 ];
 
 /// The pages to check while one relay is draining and another is unresponsive.
-const HURT: [(&str, &str); 7] = [
+const DEGRADED_PAGES: [(&str, &str); 7] = [
     ("hurt-overview", "/"),
     ("hurt-host", "/hosts/par"),
     ("hurt-topology", "/topology"),
@@ -59,7 +59,7 @@ fn the_console_shows_a_running_cluster_to_browsers_terminals_and_scripts() {
     let console = fleet.console.clone();
     all_are_heard(&console);
     scripts(&fleet, &console);
-    strangers(&console);
+    assert_foreign_requests_rejected(&console);
     let trace = traces::followed(&fleet, &console);
     alerts_of_others(&fleet, &console);
     traces::replayed(&fleet, &console);
@@ -197,7 +197,7 @@ fn alerts_of_others(fleet: &DemoFleet, console: &str) {
 }
 
 /// Requests that are addressed to another host, or that would change something, are rejected.
-fn strangers(console: &str) {
+fn assert_foreign_requests_rejected(console: &str) {
     let (status, _, body) = request(console, "GET", "/", "Host: evil.example\r\n");
     assert_eq!((status, body.contains("HOST_FOREIGN")), (403, true));
     for method in ["POST", "DELETE", "PUT"] {
@@ -228,16 +228,18 @@ fn check_pages(browser: &mut Browser, console: &str, pages: &[(&str, &str)]) {
                 }
                 let failed = browser.number("return document.querySelectorAll('.failure').length");
                 assert_eq!(failed > 0.0, *name == "nothing", "{path}");
-                let paper = browser.text("return getComputedStyle(document.body).backgroundColor");
-                let light = paper.trim_start_matches("rgb(").split(',').next().unwrap().parse::<u32>().unwrap() > 128;
-                assert_eq!(light, !dark, "{path} has the wrong background color: {paper}");
+                let background = browser.text("return getComputedStyle(document.body).backgroundColor");
+                let light =
+                    background.trim_start_matches("rgb(").split(',').next().unwrap().parse::<u32>().unwrap() > 128;
+                assert_eq!(light, !dark, "{path} has the wrong background color: {background}");
                 save_screenshot(browser, name, mode);
             }
         }
     }
     // Only the page that does not exist may cause an error.
-    let complaints: Vec<String> = browser.take_errors().into_iter().filter(|text| !text.contains("nobody")).collect();
-    assert_eq!(complaints, [""; 0]);
+    let browser_errors: Vec<String> =
+        browser.take_errors().into_iter().filter(|text| !text.contains("nobody")).collect();
+    assert_eq!(browser_errors, [""; 0]);
 }
 
 /// Every page can be reached with the keyboard, and filters are kept in the URL.
@@ -329,7 +331,7 @@ fn silence(browser: &mut Browser, fleet: &DemoFleet, console: &str, trace: &str)
         let relays = page["data"]["relays"]["list"].as_array().unwrap().clone();
         relays.iter().any(|relay| relay["name"] == "fra" && relay["state"] == "draining")
     });
-    check_pages(browser, console, &HURT);
+    check_pages(browser, console, &DEGRADED_PAGES);
     browser.mode(Mode { dark: false, width: 1_400, height: 900 });
     browser.open(&format!("{console}/"));
     browser.run("window.here = 1");

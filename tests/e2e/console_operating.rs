@@ -26,7 +26,7 @@ use serde_json::{Value, json};
 const MARKUP: &str = "<script>window.ran = 1</script><img id=made src=x>";
 
 /// The response to a wrong token is delayed by one second, and a console only lets 16 such requests wait.
-const CALLERS_AT_ONCE: usize = 14;
+const CONCURRENT_CALLERS: usize = 14;
 
 /// Starts the control node ams-1 with the workload `api`. Its console has no settings other than its port.
 fn cluster(host_count: usize, flags: &str) -> Processes {
@@ -158,7 +158,7 @@ fn others_are_refused(hosts: &Hosts, operator: &Caller) {
         }
     }
     for caller in [&with_read, &with_act] {
-        for batch in requests.chunks(CALLERS_AT_ONCE) {
+        for batch in requests.chunks(CONCURRENT_CALLERS) {
             thread::scope(|scope| {
                 for request in batch {
                     scope.spawn(move || refuse(caller, request, "TOKEN_WRONG"));

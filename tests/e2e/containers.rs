@@ -46,7 +46,7 @@ fn av10_each_kind_supports_adoption_failover_rollback_and_disable() {
         survives_a_bad_update(&env, *site);
         is_given_back(&env, *site);
     });
-    asks_which_of_two_namesakes_is_meant(&env);
+    an_ambiguous_name_must_be_qualified(&env);
 }
 
 fn is_adopted_as_it_runs(env: &EngineEnv, site: ContainerSite) {
@@ -115,7 +115,7 @@ fn is_given_back(env: &EngineEnv, site: ContainerSite) {
     });
 }
 
-fn asks_which_of_two_namesakes_is_meant(env: &EngineEnv) {
+fn an_ambiguous_name_must_be_qualified(env: &EngineEnv) {
     let cli = |line: &str| env.hosts.cli(FRONT, &format!("workload {line}"));
     cli("adopt twin --on any --yes").failed(3, "ORIGINAL_UNKNOWN");
     for (host, page) in [(PRIMARY, "one"), (BACKUP, "another")] {

@@ -24,8 +24,8 @@ fn rest(mut tcp: TcpStream) -> CurlResponse {
 
 #[test]
 fn all_request_forms_reach_their_workload() {
-    let patient = "idle_timeout_seconds = 600\nclient_timeout_seconds = 600\nredirect_port = 443";
-    let Some(mut site) = programs::find(&["nghttp"]).and_then(|_| IngressSite::start(patient)) else { return };
+    let long_timeouts = "idle_timeout_seconds = 600\nclient_timeout_seconds = 600\nredirect_port = 443";
+    let Some(mut site) = programs::find(&["nghttp"]).and_then(|_| IngressSite::start(long_timeouts)) else { return };
     let other = site.add("other", &["http://*", "http://www.b.test"]);
     let shop = site.add("shop", &["http://a.test/shop", "http://*.b.test", "https://c.test"]);
 

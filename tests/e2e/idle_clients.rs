@@ -66,8 +66,8 @@ fn idle_connections_make_way_for_new_clients_and_websockets_stay_open() {
     assert_eq!(CurlResponse::read(newest).status(), 200);
 
     // Browsers behind one NAT exceed the limit of four connections per address.
-    let mut office: Vec<TcpStream> = (0..20).map(|_| visit(&site, 6)).collect();
-    assert!(rest(office.remove(0)).is_empty());
+    let mut behind_nat: Vec<TcpStream> = (0..20).map(|_| visit(&site, 6)).collect();
+    assert!(rest(behind_nat.remove(0)).is_empty());
 
     websocket.write_all(&[0x81, 0x82, 0, 0, 0, 0, b'h', b'i']).unwrap();
     let mut reply = [0; 11];

@@ -62,7 +62,7 @@ const SEEDS: u64 = 20;
 const ROUNDS_MAX: usize = 4;
 
 /// How long a sender waits for its data to leave its socket while the reader is not reading.
-const SEND_PATIENCE: Timespec = Timespec { tv_sec: 3, tv_nsec: 0 };
+const SEND_TIMEOUT: Timespec = Timespec { tv_sec: 3, tv_nsec: 0 };
 
 /// The result for a sender that closed its socket with unsent data.
 const HAS_UNSENT_BYTES: ReadResult = (0, Err(ErrorKind::WouldBlock));
@@ -205,7 +205,7 @@ impl Script {
 /// Waits until the socket has no unsent data, and returns whether that happened in time.
 fn has_sent_everything(tcp: &TcpStream) -> bool {
     SockRef::from(tcp).set_tcp_notsent_lowat(1).unwrap();
-    poll(&mut [PollFd::new(tcp, PollFlags::OUT)], Some(&SEND_PATIENCE)).unwrap() == 1
+    poll(&mut [PollFd::new(tcp, PollFlags::OUT)], Some(&SEND_TIMEOUT)).unwrap() == 1
 }
 
 fn content(length: usize) -> Vec<u8> {
@@ -271,7 +271,7 @@ fn shorten_keepalives(worker: Pid) {
 
 /// `compare` receives the paths, with the plain connection first, and the processes that carry them. It returns the
 /// problems that it found.
-fn compare_ways(compare: impl FnOnce([NamedPath<'_>; 5], [Pid; 3]) -> Vec<String>) {
+fn compare_paths(compare: impl FnOnce([NamedPath<'_>; 5], [Pid; 3]) -> Vec<String>) {
     if programs::find(&["python3"]).is_none() || !namespace::enter() {
         return;
     }
@@ -319,7 +319,7 @@ fn compare_ways(compare: impl FnOnce([NamedPath<'_>; 5], [Pid; 3]) -> Vec<String
 
 #[test]
 fn both_ends_see_same_behavior_as_plain_tcp() {
-    compare_ways(|ways, workers| {
+    compare_paths(|ways, workers| {
         let mut results = Results::default();
         let mut seeds: Vec<u64> = (0..SEEDS).collect();
         for _ in 0..ROUNDS_MAX {

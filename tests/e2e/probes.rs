@@ -274,8 +274,8 @@ async fn certificates_are_checked_against_the_hosts_trust_store() {
     }
     let doq = quic_server(certified(&trusted, NAME, 60, "doq"));
     let spec = ProbeSpec { name: Some(NAME.to_owned()), ..spec_for(Protocol::Quic) };
-    let unspoken = "the server does not support this application protocol (--alpn)";
-    assert_eq!(probe(&doq, spec.clone()).await, failed(ProbeStep::Handshake, unspoken));
+    let unsupported_alpn = "the server does not support this application protocol (--alpn)";
+    assert_eq!(probe(&doq, spec.clone()).await, failed(ProbeStep::Handshake, unsupported_alpn));
     assert!(probe(&doq, ProbeSpec { alpn: Some("doq".to_owned()), ..spec }).await.is_ok());
     let (_listener, address) = silent().await;
     assert_eq!(probe(&address, spec_for(Protocol::Tls)).await, failed(ProbeStep::Handshake, SILENCE));

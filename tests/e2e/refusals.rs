@@ -205,7 +205,7 @@ fn hints_resolve_control_node_errors() {
 }
 
 /// Returns the error codes that the binary itself uses for rejections, as in `Failure::refused("NOT_JOINED", …)`.
-fn codes_of_the_program() -> BTreeSet<String> {
+fn binary_error_codes() -> BTreeSet<String> {
     let sources = source::all(Path::new(env!("CARGO_MANIFEST_DIR")));
     let mut found = BTreeSet::new();
     for source in sources.iter().filter(|source| source.is_rust() && source.path.starts_with("src/")) {
@@ -221,7 +221,7 @@ fn codes_of_the_program() -> BTreeSet<String> {
 
 #[test]
 fn every_error_hint_is_tested_or_has_documented_exemption() {
-    let mut codes = codes_of_the_program();
+    let mut codes = binary_error_codes();
     assert!(codes.len() > 30, "too few error codes were found in the source: {codes:?}");
     codes.extend(Code::ALL.iter().map(ToString::to_string));
     let walked: BTreeSet<&str> = NODES.iter().chain(CONTROLS).map(|case| case.code).collect();

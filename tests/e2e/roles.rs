@@ -88,9 +88,9 @@ fn role_changes_keep_connections_and_replicas_running() {
 
     hosts.cli(0, "node role ams-1 relay").failed(3, "LAST_CONTROL");
     hosts.cli(0, "node role fra-1 relay").failed(3, "ADDRESS_MISSING");
-    let rival = UdpSocket::bind(hosts.address(1)).unwrap();
+    let conflicting_socket = UdpSocket::bind(hosts.address(1)).unwrap();
     hosts.cli(0, &format!("node role fra-1 relay --advertise {}", hosts.address(1))).failed(3, "HOST_PORT_BUSY");
-    drop(rival);
+    drop(conflicting_socket);
 
     // The last two changes hand the cluster over to the second host, with a command on the node that is giving it up.
     let changes = [(1, "relay"), (1, "node"), (1, "control"), (1, "relay"), (1, "control"), (1, "control")];

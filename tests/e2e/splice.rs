@@ -51,14 +51,14 @@ impl Path {
     ) -> (Splicer, Splice, TcpStream, TcpStream) {
         let network: Arc<dyn Network> = Arc::new(SystemNetwork::default());
         let splicer = Splicer::new(Arc::clone(&network), Arc::new(BootClock::start().unwrap()), waits);
-        let door = network.tcp_listen("127.0.0.1:0".parse().unwrap()).unwrap();
+        let tcp_listener = network.tcp_listen("127.0.0.1:0".parse().unwrap()).unwrap();
         let server = TcpListener::bind(node).unwrap();
         let source: SocketAddr = client.parse().unwrap();
         let socket = Socket::new(Domain::IPV4, Type::STREAM, None).unwrap();
         socket.bind(&source.into()).unwrap();
-        socket.connect(&door.local_address().unwrap().into()).unwrap();
+        socket.connect(&tcp_listener.local_address().unwrap().into()).unwrap();
         let client = TcpStream::from(socket);
-        let accepted = door.accept().await.unwrap();
+        let accepted = tcp_listener.accept().await.unwrap();
         let connected = network.tcp_connect(server.local_addr().unwrap()).await.unwrap();
         let node = server.accept().unwrap().0;
         for socket in [&client, &node] {
@@ -388,16 +388,16 @@ async fn random_chunks_of_any_length_arrive_unchanged() {
         let words = (0..size.div_ceil(8)).flat_map(|_| random.next().to_le_bytes());
         let data: Vec<u8> = words.take(size).collect();
         let Path { client, node, spliced } = Path::with_defaults().await;
-        let mut chances = [Random(random.next() | 1), Random(random.next() | 1)];
-        let (got_up, got_down) = thread::scope(|scope| {
-            let [up, down] = &mut chances;
+        let mut rngs = [Random(random.next() | 1), Random(random.next() | 1)];
+        let (uploaded, downloaded) = thread::scope(|scope| {
+            let [up, down] = &mut rngs;
             scope.spawn(|| write_in_chunks(&client, &data, up));
             scope.spawn(|| write_in_chunks(&node, &data, down));
             let at_node = scope.spawn(|| read_to_end(&node).unwrap());
-            let got_down = read_to_end(&client).unwrap();
-            (at_node.join().unwrap(), got_down)
+            let downloaded = read_to_end(&client).unwrap();
+            (at_node.join().unwrap(), downloaded)
         });
-        assert!(got_up == data && got_down == data, "{size} bytes");
+        assert!(uploaded == data && downloaded == data, "{size} bytes");
         let wanted = SpliceResult { client_bytes: size as u64, node_bytes: size as u64, end: SpliceEnd::Finished };
         assert_eq!(soon(spliced).await.unwrap(), wanted);
     }

@@ -21,8 +21,8 @@ fn patroni_is_queried_over_tls_and_its_tag_excludes_node_from_reads() {
         balancer.reported("db-2", "no_reads", "noloadbalance");
         balancer.settle("db-1", &[]);
     }
-    let doubting = trusting("own.crt");
+    let wrong_ca = trusting("own.crt");
     until("the certificate is rejected", || {
-        doubting.status()["no_primary"].as_str()?.contains("not issued by any of the configured CAs").then_some(())
+        wrong_ca.status()["no_primary"].as_str()?.contains("not issued by any of the configured CAs").then_some(())
     });
 }

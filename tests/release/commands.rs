@@ -44,15 +44,15 @@ fn current_cli_works_against_older_nodes() {
         let steps = steps.filter(|step| !(step.needs_sixth && is_before_sixth));
         for step in steps.filter(|step| !(step.is_lost_in_second || (step.needs_third && is_before_third))) {
             let line = tour.fill(&step.line);
-            let is_lacking = earlier.is_first && step.needs_second;
+            let is_unsupported = earlier.is_first && step.needs_second;
             let is_for_api =
                 !["metrics", "webhook", "GET", "balancer status"].iter().any(|word| line.starts_with(word));
-            if is_lacking && (!is_for_api || line.contains('{')) {
+            if is_unsupported && (!is_for_api || line.contains('{')) {
                 continue;
             }
-            let outcome = if is_lacking { tour.attempt(&step) } else { tour.take(&step) };
+            let outcome = if is_unsupported { tour.attempt(&step) } else { tour.take(&step) };
             let error = outcome.json["error"]["code"].as_str().map(str::to_owned);
-            assert_eq!(error.as_deref(), is_lacking.then_some("NODE_TOO_OLD"), "{line}: {}", outcome.text);
+            assert_eq!(error.as_deref(), is_unsupported.then_some("NODE_TOO_OLD"), "{line}: {}", outcome.text);
             if is_for_api && !step.line.contains("{dir}") {
                 let recorded = Recorded { line, exit: outcome.exit, error, exchanges: outcome.exchanges };
                 lines.push(serde_json::to_string(&recorded).unwrap() + "\n");

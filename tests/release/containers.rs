@@ -52,8 +52,8 @@ fn updates_and_health_checks_keep_containers_serving() {
     let Some(env) = fleet() else { return };
     let cases: [fn(&EngineEnv); 5] = [
         a_deployment_drains_its_old_slot_and_loses_no_request,
-        an_original_is_replaced_without_a_gap_and_missed_when_it_is_removed,
-        a_project_is_updated_without_a_gap,
+        an_original_is_replaced_without_downtime_and_its_removal_is_reported,
+        a_project_is_updated_without_downtime,
         a_version_that_turns_unhealthy_is_rolled_back_and_a_proven_one_restarted,
         a_file_is_applied_once_and_again,
     ];
@@ -84,7 +84,7 @@ fn a_deployment_drains_its_old_slot_and_loses_no_request(env: &EngineEnv) {
     env.eventually("the log shows the stop signal", has_own_signal);
 }
 
-fn an_original_is_replaced_without_a_gap_and_missed_when_it_is_removed(env: &EngineEnv) {
+fn an_original_is_replaced_without_downtime_and_its_removal_is_reported(env: &EngineEnv) {
     let site = ContainerSite { name: "wiki", kind: Kind::Deployment, port: 8006 };
     site.run_original(env);
     site.cli(env, "adopt", &format!("{} --drain 3 --yes", site.placement())).done();
@@ -107,7 +107,7 @@ fn an_original_is_replaced_without_a_gap_and_missed_when_it_is_removed(env: &Eng
     site.serves(env, "two");
 }
 
-fn a_project_is_updated_without_a_gap(env: &EngineEnv) {
+fn a_project_is_updated_without_downtime(env: &EngineEnv) {
     let site = SITES[2];
     add(env, site, "web:1", "--mode available --drain 3");
     site.serves(env, "one");
@@ -128,19 +128,19 @@ fn a_project_is_updated_without_a_gap(env: &EngineEnv) {
 fn a_version_that_turns_unhealthy_is_rolled_back_and_a_proven_one_restarted(env: &EngineEnv) {
     let site = SITES[0];
     add(env, site, "web:checked", "--health-interval 1");
-    let fall_ill = || {
+    let make_unhealthy = || {
         site.serves(env, "checked");
         site.until(env, "runs", |status| status["state"] == "running");
         site.cli(env, "exec", "-- touch /tmp/sick").done();
     };
     site.serves(env, "checked");
     let first = site.epoch(env);
-    fall_ill();
+    make_unhealthy();
     env.eventually("the unhealthy replica is replaced", || site.epoch(env) > first);
 
     site.cli(env, "set", "--env VERSION=2 --prove-after 600 --detach").done();
     site.until(env, "tries revision 2", |status| status["state"] == "running" && status["copies"][0]["revision"] == 2);
-    fall_ill();
+    make_unhealthy();
     let ended = site.cli(env, "wait", "--timeout 120");
     let rollout = &ended.json["data"]["rollout"];
     assert_eq!((ended.exit, &rollout["state"]), (1, &json!("rolled-back")), "{}", ended.text);

@@ -41,7 +41,7 @@ fn images_transfer_between_engines_without_registry() {
     every_engine_pins_an_image_alike(&hosts);
     wrong_requests_and_wrong_bytes_change_nothing(&hosts[0], &hosts[1]);
     for host in &hosts[1..] {
-        only_our_own_is_cleaned_up(&env, &hosts[0], host);
+        only_own_images_are_cleaned_up(&env, &hosts[0], host);
     }
 }
 
@@ -143,7 +143,7 @@ fn wrong_requests_and_wrong_bytes_change_nothing(from: &Host<'_>, to: &Host<'_>)
     assert_eq!(to.page(&pinned), "private");
 }
 
-fn only_our_own_is_cleaned_up(env: &EngineEnv, from: &Host<'_>, host: &Host<'_>) {
+fn only_own_images_are_cleaned_up(env: &EngineEnv, from: &Host<'_>, host: &Host<'_>) {
     let image = |name: &str| Image::web(&format!("{name}:1"), &format!("{name} on {}", host.number));
     let [kept, unused, in_use, tagged] = ["kept", "unused", "in-use", "tagged"].map(|name| {
         let pinned = from.build(&image(name));
@@ -249,7 +249,7 @@ fn rollback_to_image_pruned_everywhere_fails_immediately_with_reason() {
 }
 
 /// Deploys two versions on fra-1 and moves the workload to par-1, which never had the first image.
-fn bed_with_old_image_on_former_host() -> Option<EngineEnv> {
+fn env_with_old_image_on_former_host() -> Option<EngineEnv> {
     let env = EngineEnv::fleet()?;
     env.engine(1).load(&Image::web("old:1", "one"));
     env.engine(1).load(&Image::web("new:1", "two"));
@@ -276,7 +276,7 @@ fn assert_rollback_fails(env: &EngineEnv, reason: &str) {
 
 #[test]
 fn a_rollback_fails_immediately_on_a_host_that_never_had_the_missing_image() {
-    let Some(env) = bed_with_old_image_on_former_host() else { return };
+    let Some(env) = env_with_old_image_on_former_host() else { return };
     env.eventually("the first image is gone", || {
         let list = "docker image prune --all --force >/dev/null; docker images --format {{.Repository}}";
         !env.engine(1).run(list).contains("old")
@@ -286,7 +286,7 @@ fn a_rollback_fails_immediately_on_a_host_that_never_had_the_missing_image() {
 
 #[test]
 fn a_rollback_fails_immediately_if_only_a_dead_host_has_the_image() {
-    let Some(mut env) = bed_with_old_image_on_former_host() else { return };
+    let Some(mut env) = env_with_old_image_on_former_host() else { return };
     env.power_off(1);
     assert_rollback_fails(&env, "no reachable host and no registry has this version of old:1");
 }

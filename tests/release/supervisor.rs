@@ -11,7 +11,7 @@ use std::{
 use postroad_test_support::hosts::{Hosts, PATIENCE};
 use rustix::process::{Pid, Signal, kill_process};
 
-const LONGER_THAN_A_HANG: Duration = Duration::from_secs(12);
+const PAST_HANG_TIMEOUT: Duration = Duration::from_secs(12);
 
 /// Starts a node that considers its worker hung after `hang_timeout`.
 fn node(hang_timeout: Duration) -> Hosts {
@@ -40,10 +40,10 @@ fn send(pids: &[Pid], signal: Signal) {
 
 #[test]
 fn pause_of_both_processes_or_slow_stop_is_not_treated_as_hang() {
-    let hosts = node(LONGER_THAN_A_HANG / 2);
+    let hosts = node(PAST_HANG_TIMEOUT / 2);
     let both = [hosts.supervisor(0), hosts.worker(0)];
     send(&both, Signal::STOP);
-    sleep(LONGER_THAN_A_HANG);
+    sleep(PAST_HANG_TIMEOUT);
     send(&both[..1], Signal::CONT);
     sleep(Duration::from_secs(1));
     send(&both[1..], Signal::CONT);
@@ -56,7 +56,7 @@ fn pause_of_both_processes_or_slow_stop_is_not_treated_as_hang() {
     send(&both[1..], Signal::TERM);
     until_logged(&hosts, "node stopping", 2);
     send(&both[1..], Signal::STOP);
-    sleep(LONGER_THAN_A_HANG);
+    sleep(PAST_HANG_TIMEOUT);
     assert_eq!(hosts.worker(0), both[1]);
     send(&both[1..], Signal::CONT);
     let status = hosts.until(0, "status", |status| status["process"]["restarts"] == 1);

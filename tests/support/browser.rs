@@ -206,11 +206,11 @@ fn body_of(stream: &mut impl BufRead) -> Vec<u8> {
 
 /// Decodes base64.
 fn decoded(text: &str) -> Vec<u8> {
-    const SIGNS: &[u8; 64] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789+/";
+    const ALPHABET: &[u8; 64] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789+/";
     let mut bits = 0_u32;
     let mut count = 0;
     let mut bytes = Vec::new();
-    for value in text.bytes().filter_map(|byte| SIGNS.iter().position(|sign| *sign == byte)) {
+    for value in text.bytes().filter_map(|byte| ALPHABET.iter().position(|sign| *sign == byte)) {
         bits = bits << 6 | value as u32;
         count += 6;
         if count >= 8 {

@@ -153,10 +153,10 @@ impl ContainerSite {
     #[track_caller]
     pub fn settled(self, env: &EngineEnv) -> usize {
         let status = self.until(env, "runs and has a standby", |status| {
-            let are_fit = |list: &str| {
+            let are_ready = |list: &str| {
                 status[list].as_array().is_some_and(|all| all.iter().all(|entry| entry["obstacle"].is_null()))
             };
-            status["state"] == "running" && status["next"].is_string() && are_fit("candidates") && are_fit("voters")
+            status["state"] == "running" && status["next"].is_string() && are_ready("candidates") && are_ready("voters")
         });
         env.host_of(status["copies"][0]["node"].as_str().unwrap())
     }

@@ -125,7 +125,7 @@ impl Tour {
         let webhook = Log::default();
         let servers = [webhook.clone(), Log::default()].map(http::web_server);
         let [web, other_web] = servers.each_ref().map(|server| server.local_addr().unwrap());
-        http::lend(&directory.path().join("ports.sock"), servers);
+        http::share_listeners(&directory.path().join("ports.sock"), servers);
         let mut values = BTreeMap::from([
             ("dir".to_owned(), directory.path().display().to_string()),
             ("web".to_owned(), web.to_string()),
@@ -224,7 +224,7 @@ impl Tour {
     pub fn steps(&self, section: &str) -> Vec<Step> {
         let is_first = self.of_nodes.is_first || self.of_commands.is_first;
         let is_before_third = is_first || self.of_nodes.is_second || self.of_commands.is_second;
-        let is_lacking = |step: &Step| {
+        let is_unsupported = |step: &Step| {
             (step.needs_second && is_first)
                 || (step.needs_third && is_before_third)
                 || (step.needs_fourth && (self.of_nodes.is_third || self.of_commands.is_third))
@@ -232,7 +232,7 @@ impl Tour {
                 || (step.needs_sixth && (self.of_nodes.is_fifth || self.of_commands.is_fifth))
                 || (step.is_lost_in_second && self.of_nodes.is_second)
         };
-        script::section(section).into_iter().filter(|step| !is_lacking(step)).collect()
+        script::section(section).into_iter().filter(|step| !is_unsupported(step)).collect()
     }
 
     /// Runs the steps of a section. The requests of a background command are recorded with the steps that run

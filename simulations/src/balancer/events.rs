@@ -23,7 +23,7 @@ pub(super) struct DatabaseEvents {
 
 impl DatabaseEvents {
     /// Triggers one event, and returns the number of milliseconds until the next.
-    pub(super) fn happen(&mut self) -> u64 {
+    pub(super) fn trigger_next(&mut self) -> u64 {
         match self.rng.random_range(0..10) {
             0..=4 => self.fail_over(),
             5 => self.promote_twice(),
@@ -128,9 +128,9 @@ impl DatabaseEvents {
             [_, ref others @ ..] => others.iter().for_each(|node| self.demote(*node)),
         }
         let mut cluster = self.cluster.lock();
-        let foremost = cluster.nodes.iter().map(|node| node.position).max().unwrap_or_default();
+        let highest_position = cluster.nodes.iter().map(|node| node.position).max().unwrap_or_default();
         for node in &mut cluster.nodes {
-            node.position = foremost;
+            node.position = highest_position;
         }
     }
 }

@@ -56,7 +56,7 @@ pub struct DataCheck {
     pub listed: ListedCheck,
     accident: Option<Accident>,
     /// The hosts whose copies were damaged or discarded.
-    harmed: BTreeSet<usize>,
+    damaged: BTreeSet<usize>,
     discarded: BTreeSet<usize>,
     /// Whether any wall clock was changed, which makes ages meaningless.
     pub has_wrong_clocks: bool,
@@ -104,12 +104,12 @@ impl DataCheck {
 
     /// Records that a host's files were changed externally, so it may have lost its record or may reject its copy.
     pub fn excuse(&mut self, index: usize) {
-        self.harmed.insert(index);
+        self.damaged.insert(index);
     }
 
     #[must_use]
     pub fn is_excused(&self, index: usize) -> bool {
-        self.harmed.contains(&index)
+        self.damaged.contains(&index)
     }
 
     /// Returns when the program's files last matched the host's copy.
@@ -188,7 +188,7 @@ impl DataCheck {
         }
         seen.copier_files = copier_files;
         let faults = self.listed.look(&world.data, host(index)).await;
-        if !self.harmed.contains(&index) {
+        if !self.damaged.contains(&index) {
             self.found.extend(faults.into_iter().map(|fault| ("data-listed", fault)));
         }
     }
@@ -213,14 +213,14 @@ impl DataCheck {
 
     async fn check_host(&mut self, world: &World, index: usize) {
         let name = &world.hosts[index].name;
-        let is_harmed = self.harmed.contains(&index);
+        let is_damaged = self.damaged.contains(&index);
         let seen = self.hosts.entry(index).or_default();
         let (term, reported) = seen.reported;
         let before = seen.copy.take();
         let (record, image) = match world.data.after_power_cut(host(index)).await {
             Ok(Some(recovered)) => recovered,
             Ok(None) if term == 0 => return,
-            _ if is_harmed => return,
+            _ if is_damaged => return,
             Ok(None) => return self.found.push(("data-standby", format!("{name} would forget term {term}"))),
             Err(error) => return self.found.push(("data-standby", format!("{name} would not take over: {error}"))),
         };
@@ -231,14 +231,14 @@ impl DataCheck {
             .owners
             .last_key_value()
             .is_some_and(|(_, (owner, origin))| *origin == Origin::Own && world.index_of(*owner) == Some(index));
-        let is_excused = is_harmed || generation.is_none() && (is_restoring || self.discarded.contains(&index));
+        let is_excused = is_damaged || generation.is_none() && (is_restoring || self.discarded.contains(&index));
         if role == postroad_copier::Role::Standby {
             let generation = generation.map(|copy| Generation { term: copy.term, counter: copy.counter });
             if (recorded < term || generation < reported) && !is_excused {
                 let what = format!("{name} has reported {reported:?} in term {term}, and would have {record:?}");
                 self.found.push(("data-standby", what));
             }
-            if generation > reported && generation.is_some_and(|copy| copy.term < term) && !is_harmed {
+            if generation > reported && generation.is_some_and(|copy| copy.term < term) && !is_damaged {
                 self.found.push(("data-term", format!("{name} has taken {generation:?} in term {term}")));
             }
         }

@@ -15,7 +15,7 @@ pub struct ListedCheck {
     /// The result of each copy's first restore.
     first: BTreeMap<(Host, WallTime), Restored>,
     /// The copies that were listed and restorable when their hosts were last checked.
-    sound: BTreeSet<(Host, WallTime)>,
+    restorable: BTreeSet<(Host, WallTime)>,
 }
 
 #[derive(Debug)]
@@ -28,7 +28,7 @@ struct Restored {
 impl ListedCheck {
     /// Restores every copy that a host lists, and returns the problems found.
     pub async fn look(&mut self, data: &SimData, host: Host) -> Vec<String> {
-        self.sound.retain(|(other, _)| *other != host);
+        self.restorable.retain(|(other, _)| *other != host);
         let listed = match Box::pin(data.restore_listed(host)).await {
             Ok(listed) => listed,
             Err(error) => return vec![format!("{host:?} cannot list its copies: {error}")],
@@ -52,26 +52,26 @@ impl ListedCheck {
             if first.files != files {
                 return Err(format!("has changed: {}", files.difference(&first.files)));
             }
-            self.sound.insert(copy);
+            self.restorable.insert(copy);
             return Ok(());
         }
         let moment = data.moment_of(&files);
         self.first.insert(copy, Restored { files, moment: moment.clone().ok() });
-        self.sound.insert(copy);
+        self.restorable.insert(copy);
         moment.map(drop).map_err(|reason| format!("shows no moment: {reason}"))
     }
 
     /// Returns the files of a copy that was listed and restorable at the last check.
     #[must_use]
     pub fn files(&self, host: Host, taken: WallTime) -> Option<&Image> {
-        let copy = self.sound.get(&(host, taken))?;
+        let copy = self.restorable.get(&(host, taken))?;
         self.first.get(copy).map(|restored| &restored.files)
     }
 
     /// Whether any host can restore the files as they were at or before this time.
     #[must_use]
     pub fn has_copy_from_before(&self, time: Instant) -> bool {
-        let mut moments = self.sound.iter().filter_map(|copy| self.first.get(copy)?.moment);
+        let mut moments = self.restorable.iter().filter_map(|copy| self.first.get(copy)?.moment);
         moments.any(|moment| moment <= time)
     }
 }

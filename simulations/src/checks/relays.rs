@@ -43,7 +43,7 @@ const SESSIONS: &str = "sessions";
 const ABSENT_MIN: Duration = Duration::from_secs(FLOW_WAIT_DEFAULT_SECONDS - 15);
 
 /// A flow that is this young may have been refused because of a fault: it was not admitted yet.
-const YOUNG: Duration = Duration::from_secs(TUNNEL_TIMEOUT.as_secs() + 10);
+const ADMISSION_WINDOW: Duration = Duration::from_secs(TUNNEL_TIMEOUT.as_secs() + 10);
 
 /// When pairs of hosts had no path, and when a fault was in force.
 #[derive(Debug, Default)]
@@ -89,7 +89,7 @@ impl FlowCheck {
         let pair = (one.min(other), one.max(other));
         let still = self.absent.get(&pair).map(|since| (at.saturating_duration_since(*since), at));
         let before = self.absences.iter().filter(|(of, ..)| *of == pair).map(|(_, lasted, end)| (*lasted, *end));
-        before.chain(still).any(|(lasted, end)| lasted >= ABSENT_MIN && end + YOUNG >= at)
+        before.chain(still).any(|(lasted, end)| lasted >= ABSENT_MIN && end + ADMISSION_WINDOW >= at)
     }
 
     fn check_flow(&self, flow: &Flow) -> Result<(), String> {
@@ -103,9 +103,9 @@ impl FlowCheck {
             let asked = [state.reset, state.broken].into_iter().flatten().any(|since| since <= *at);
             // A late consumer waits longer for an admission, and has sent only its early bytes by then.
             let may_be_opening = state.got[0] <= FLOW_EARLY_DATA_BYTES as u64 && state.got[1] == 0;
-            let age_max = if may_be_opening { YOUNG + GRACE_MAX } else { YOUNG };
+            let age_max = if may_be_opening { ADMISSION_WINDOW + GRACE_MAX } else { ADMISSION_WINDOW };
             let young = state.accepted.is_none_or(|accepted| *at - accepted < age_max);
-            let refused = young && self.last_fault.is_some_and(|last| last + YOUNG >= *at);
+            let refused = young && self.last_fault.is_some_and(|last| last + ADMISSION_WINDOW >= *at);
             if !asked && !refused && !self.no_path_for_long(flow, *at) {
                 let [up, down] = state.got;
                 let age = (*at - flow.began).as_secs_f64();

@@ -8,7 +8,7 @@ use crate::{network::Host, replicas::visit::Arrival, world::World};
 #[derive(Debug, Default)]
 pub(super) struct RequestCheck {
     /// The host that received each request that must not be retried.
-    unrepeatable: BTreeMap<u64, Host>,
+    non_retryable: BTreeMap<u64, Host>,
 }
 
 impl RequestCheck {
@@ -23,7 +23,7 @@ impl RequestCheck {
                 found.push(("request-lease", format!("{} {late:?} after the end of its lease", what())));
             }
             if (visit.is_write || visit.is_streamed)
-                && let Some(first) = self.unrepeatable.insert(visit.number, host)
+                && let Some(first) = self.non_retryable.insert(visit.number, host)
             {
                 found.push(("request-repeated", format!("{}, and {first:?} has had it before", what())));
             }

@@ -16,7 +16,7 @@ use crate::{
 };
 
 /// How much shorter an absence may appear here, because both this check and the spares poll at intervals.
-const UNSEEN: Duration = Duration::from_secs(5);
+const POLL_SLACK: Duration = Duration::from_secs(5);
 
 #[derive(Debug, Default)]
 pub(super) struct SpareCheck {
@@ -60,7 +60,7 @@ impl SpareCheck {
                 for node in nodes.filter(|node| most(world, view, |_, sessions| !sessions.contains_key(node))) {
                     let since = before.get(&(kind, *node)).copied().unwrap_or_else(Instant::now);
                     self.absent.insert((kind, *node), since);
-                    if since.elapsed() + UNSEEN >= view.replace_after() {
+                    if since.elapsed() + POLL_SLACK >= view.replace_after() {
                         self.lost.insert((kind, *node));
                     }
                 }

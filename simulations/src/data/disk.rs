@@ -21,7 +21,7 @@ const TOP: Id = 0;
 pub(super) const TOTAL_BYTES: u64 = 100 << 30;
 
 /// The error for a path that contains `..`. The fuzz targets include this file and fail on this error.
-pub(super) const LEAVES_ROOT: &str = "the path may leave its root";
+pub(super) const ESCAPES_ROOT: &str = "the path may leave its root";
 
 /// A directory and a name in it.
 type Slot = (Id, Vec<u8>);
@@ -48,7 +48,7 @@ pub(super) struct Body {
 pub(super) struct Inode {
     pub(super) kind: Kind,
     number: u64,
-    born: i64,
+    birth_time: i64,
     links: u32,
     pub(super) body: Body,
     /// The state that is guaranteed to be on disk.
@@ -94,7 +94,7 @@ impl Inode {
         Self {
             kind,
             number,
-            born: now,
+            birth_time: now,
             links: 0,
             saved: body.clone(),
             body,
@@ -123,7 +123,7 @@ impl Inode {
         let Details { mode, user, group, modified, changed, .. } = self.body.details;
         let stamp = Stamp { inode: self.number, size: self.body.content.size, modified, changed };
         let links = self.links + u32::from(self.kind == Kind::Directory);
-        About { kind: self.kind, stamp, born: self.born, mode, user, group, links }
+        About { kind: self.kind, stamp, birth_time: self.birth_time, mode, user, group, links }
     }
 
     /// Simulates `fdatasync`, which does not sync timestamps.
@@ -231,7 +231,7 @@ impl Disk {
         let mut slot = (TOP, root.as_bytes().to_vec());
         for name in path.split(|byte| *byte == b'/').filter(|_| !path.is_empty()) {
             if matches!(name, b"" | b"." | b"..") {
-                return Err(io::Error::new(ErrorKind::InvalidInput, LEAVES_ROOT));
+                return Err(io::Error::new(ErrorKind::InvalidInput, ESCAPES_ROOT));
             }
             let directory = self.at(&slot).ok_or(ErrorKind::NotFound)?;
             if self.inode(directory).kind != Kind::Directory {

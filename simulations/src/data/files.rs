@@ -225,7 +225,7 @@ impl File for SimFile {
             if fits < bytes.len() { Err(ErrorKind::StorageFull.into()) } else { Ok(()) }
         });
         if has_filled {
-            self.files.host.note_harm("data-room", "filled the disk");
+            self.files.host.record_violation("data-room", "filled the disk");
         }
         written
     }

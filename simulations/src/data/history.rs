@@ -33,7 +33,7 @@ struct RecordedState {
     image: Image,
     /// The contents that each file will have once its in-flight asynchronous write lands. A killed program cannot know
     /// which writes have landed, so a copy may include any of them.
-    landing: BTreeMap<Path, Content>,
+    in_flight_contents: BTreeMap<Path, Content>,
     /// When the next state began.
     ended: Option<Instant>,
 }
@@ -115,8 +115,9 @@ impl Image {
 impl RecordedState {
     fn shows(&self, image: &Image) -> bool {
         let is_same = |((path, entry), (own_path, own)): ((&Path, &Entry), (&Path, &Entry))| {
-            let has_landed = || self.landing.get(path) == Some(&entry.content) && entry.details == own.details;
-            path == own_path && (entry == own || has_landed())
+            let has_completed =
+                || self.in_flight_contents.get(path) == Some(&entry.content) && entry.details == own.details;
+            path == own_path && (entry == own || has_completed())
         };
         image.0.len() == self.image.0.len() && image.0.iter().zip(&self.image.0).all(is_same)
     }
@@ -127,11 +128,11 @@ impl History {
         self.0.is_empty()
     }
 
-    pub(super) fn add(&mut self, image: Image, landing: BTreeMap<Path, Content>) {
+    pub(super) fn add(&mut self, image: Image, in_flight_contents: BTreeMap<Path, Content>) {
         if let Some(last) = self.0.last_mut() {
             last.ended = Some(Instant::now());
         }
-        self.0.push(RecordedState { image, landing, ended: None });
+        self.0.push(RecordedState { image, in_flight_contents, ended: None });
     }
 
     /// Returns when the files last matched `image`, or else how it differs from the closest state.

@@ -128,7 +128,7 @@ impl SimDataHost {
     }
 
     pub(super) fn note_write_to_data(&self) {
-        self.note_harm("data-kept", "written to the live data");
+        self.record_violation("data-kept", "written to the live data");
         let mut truth = self.data.truth();
         let machine = truth.machine(self.host);
         if let Some((calls, cut)) = machine.cut_after_write.take() {
@@ -137,7 +137,7 @@ impl SimDataHost {
     }
 
     /// Records a forbidden action of the copier as a finding, if the program is running on this host.
-    pub(super) fn note_harm(&self, check: &'static str, what: &str) {
+    pub(super) fn record_violation(&self, check: &'static str, what: &str) {
         let mut truth = self.data.truth();
         if truth.machine(self.host).program.is_some() {
             truth.find(check, format!("the copier has {what} on {:?}", self.host));

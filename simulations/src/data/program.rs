@@ -23,7 +23,7 @@ const NAMES: [&[u8]; 8] = [b"a", b"b", b"\xff\n c", b"d", b"d/a", b"d/e", b"e", 
 const ASYNCHRONOUS_MS: u64 = 2_000;
 
 /// A root with this suffix is a single file.
-const FILE_ENDING: &str = ".db";
+const FILE_SUFFIX: &str = ".db";
 
 #[derive(Debug)]
 pub(super) struct Program {
@@ -96,7 +96,7 @@ impl Edit {
 /// Creates the program's initial files.
 pub(super) fn install(disk: &mut Disk, roots: &[String], rng: &mut StdRng) -> io::Result<()> {
     for (index, root) in roots.iter().enumerate() {
-        if root.ends_with(FILE_ENDING) {
+        if root.ends_with(FILE_SUFFIX) {
             let file = disk.create(root, b"", Kind::File, b"")?;
             disk.modify(file).content.write(0, &rng.random::<[u8; 32]>());
         } else {
@@ -126,7 +126,7 @@ impl Program {
         let root = &self.roots[rng.random_range(0..self.roots.len())];
         let [name, other] = [(); 2].map(|()| NAMES[rng.random_range(0..NAMES.len())]);
         let bytes = rng.random::<[u8; 8]>();
-        if root.ends_with(FILE_ENDING) {
+        if root.ends_with(FILE_SUFFIX) {
             let file = disk.find(root, b"")?;
             disk.modify(file).content.write(rng.random_range(0..64), &bytes);
             return Ok(());
@@ -225,7 +225,7 @@ impl Program {
     }
 
     /// Returns the contents that the files will have after their in-flight asynchronous writes.
-    pub(super) fn landing(&self, disk: &Disk) -> BTreeMap<(usize, Vec<u8>), Content> {
+    pub(super) fn in_flight_contents(&self, disk: &Disk) -> BTreeMap<(usize, Vec<u8>), Content> {
         let landed = |write: &Write| {
             let mut content = disk.inode(write.file).body.content.clone();
             content.write(write.offset, &write.bytes);

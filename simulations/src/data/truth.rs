@@ -177,8 +177,9 @@ impl Truth {
 
     pub(super) fn record_state(&mut self, host: Host) {
         let machine = &self.machines[&host];
-        let landing = machine.program.as_ref().map(|program| program.landing(&machine.disk)).unwrap_or_default();
-        self.history.add(self.image(host), landing);
+        let in_flight_contents =
+            machine.program.as_ref().map(|program| program.in_flight_contents(&machine.disk)).unwrap_or_default();
+        self.history.add(self.image(host), in_flight_contents);
     }
 
     pub(super) fn land(&mut self, host: Host, is_due: impl Fn(Instant, bool) -> bool) {

@@ -25,7 +25,7 @@ const NODES: usize = 3;
 
 /// The duration of the fault period, and of the quiet period that follows.
 const FAULT_PHASE: u64 = 2_400_000 * MS;
-const CALM_PHASE: u64 = 90_000 * MS;
+const QUIET_PHASE: u64 = 90_000 * MS;
 
 /// A node must hold the lease this long into the quiet period. It covers the promises to a partitioned holder, a
 /// restarted voter and one failed attempt.
@@ -35,10 +35,10 @@ const HELD_WITHIN: u64 = 60_000 * MS;
 const CLOCK_ERROR: i64 = 1_000;
 
 /// The share of messages that arrive many seconds late even in quiet times.
-const OVERTAKEN: f64 = 0.002;
+const REORDERED_SHARE: f64 = 0.002;
 
 /// The longest promise, plus one second.
-const PROMISES_END: u64 = 16_000 * MS;
+const PROMISE_EXPIRY: u64 = 16_000 * MS;
 
 /// The active faults and the state that the operators want.
 #[derive(Debug)]
@@ -113,7 +113,7 @@ impl Chaos {
         let chaos = Self {
             cuts: BTreeSet::new(),
             loss: 0.0,
-            overtaken: OVERTAKEN,
+            overtaken: REORDERED_SHARE,
             slow: None,
             has_pauses: defect == Some(Defect::ClockSleeps) || rng.random_bool(0.5),
             policy,
@@ -186,7 +186,8 @@ impl World {
             3..5 => (self.chaos.cuts, self.chaos.slow) = Default::default(),
             5 => {
                 self.chaos.loss = [0.0, 0.0, 0.05, 0.2, 0.5][self.rng.random_range(0..5)];
-                self.chaos.overtaken = [OVERTAKEN, OVERTAKEN, OVERTAKEN, 0.3][self.rng.random_range(0..4)];
+                self.chaos.overtaken =
+                    [REORDERED_SHARE, REORDERED_SHARE, REORDERED_SHARE, 0.3][self.rng.random_range(0..4)];
             }
             6..9 => {
                 let node = self.rng.random_range(0..NODES);
@@ -361,8 +362,8 @@ impl World {
         let all: Vec<NodeId> = self.nodes.iter().map(|node| node.id).collect();
         let leaving = all[self.rng.random_range(0..NODES)];
         self.change_policy(|policy, _| {
-            let is_whole = policy.candidates == all;
-            policy.candidates = all.into_iter().filter(|node| !is_whole || *node != leaving).collect();
+            let has_all_candidates = policy.candidates == all;
+            policy.candidates = all.into_iter().filter(|node| !has_all_candidates || *node != leaving).collect();
         });
     }
 
@@ -409,7 +410,9 @@ impl World {
         });
         match until {
             Some(until) if until <= self.now => self.chaos.last_voters = None,
-            None if knows > voters.len() / 2 => self.chaos.last_voters = Some((voters, Some(self.now + PROMISES_END))),
+            None if knows > voters.len() / 2 => {
+                self.chaos.last_voters = Some((voters, Some(self.now + PROMISE_EXPIRY)))
+            }
             _ => {}
         }
     }
@@ -468,7 +471,7 @@ impl World {
     fn calm(&mut self) -> Option<u64> {
         if self.now < FAULT_PHASE + HELD_WITHIN / 2 {
             (self.chaos.cuts, self.chaos.slow, self.chaos.loss) = Default::default();
-            self.chaos.overtaken = OVERTAKEN;
+            self.chaos.overtaken = REORDERED_SHARE;
             (0..self.machines.len()).for_each(|machine| self.wake(machine));
             self.change_back();
             // A stop could otherwise outlast the quiet period.
@@ -494,6 +497,6 @@ impl World {
             }
             self.chaos.calm = held;
         }
-        (self.now < FAULT_PHASE + CALM_PHASE).then_some(500 * MS)
+        (self.now < FAULT_PHASE + QUIET_PHASE).then_some(500 * MS)
     }
 }

@@ -52,8 +52,8 @@ impl World {
             return backlog.push(Work::Keeper { node, epoch, timer, event });
         }
         let is_old = timer.is_some_and(|timer| timer != replica.timer);
-        let is_unkept = self.plan.defect == Some(Defect::NoKeeper) && event == keeper::Event::Timer;
-        let Some(keeper) = replica.keeper.as_mut().filter(|_| !is_old && !is_unkept) else { return };
+        let skips_keeper_timer = self.plan.defect == Some(Defect::NoKeeper) && event == keeper::Event::Timer;
+        let Some(keeper) = replica.keeper.as_mut().filter(|_| !is_old && !skips_keeper_timer) else { return };
         if let (Some(Defect::StopBegunLate), keeper::Event::Extended { deadline }) = (self.plan.defect, &mut event) {
             deadline.until = deadline.until.saturating_add(deadline.grace + deadline.kill);
         }

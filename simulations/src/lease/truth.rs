@@ -34,12 +34,12 @@ impl World {
     }
 
     pub(super) fn check(&mut self) {
-        let woke_lately = |node: &usize| {
+        let woke_recently = |node: &usize| {
             let woke = self.machines[self.nodes[*node].machine].woke;
             woke > 0 && self.now - woke < AFTER_PAUSE
         };
         let running: Vec<usize> = (0..self.nodes.len()).filter(|node| self.executes(*node)).collect();
-        let is_excused = running.iter().any(woke_lately);
+        let is_excused = running.iter().any(woke_recently);
         if self.chaos.is_stopped && !running.is_empty() && !is_excused {
             self.broken("a replica of a stopped workload runs".to_owned());
         }

@@ -14,10 +14,10 @@ const DOWN: u64 = 1_200_000;
 const RETURN_WITHIN: u64 = 300_000;
 
 /// Half the period of [`Scenario::OnAndOff`]. This is the worst case for probes every 30 s without jitter.
-const FLIP: u64 = 20_000;
+const FLAP_INTERVAL: u64 = 20_000;
 
 /// The length of each overloaded and each normal phase in [`Scenario::Overload`].
-const BOUT: u64 = 120_000;
+const OVERLOAD_PHASE: u64 = 120_000;
 
 /// The faults of a run. Times are in milliseconds since its beginning, and nodes and servers have the same numbers.
 pub(super) struct Faults {
@@ -109,7 +109,7 @@ impl Faults {
             Scenario::HeavyLoss | Scenario::Overload => false,
             Scenario::Crashes | Scenario::SiteDies | Scenario::Silence => self.is_down(to, at),
             Scenario::NewLeader => began && self.zone(from) == 0 && is_victim(to),
-            Scenario::OnAndOff => began && is_victim(to) && (at / FLIP).is_multiple_of(2),
+            Scenario::OnAndOff => began && is_victim(to) && (at / FLAP_INTERVAL).is_multiple_of(2),
         };
         f64::from(u8::from(fails))
     }
@@ -125,13 +125,16 @@ impl Faults {
     }
 
     fn is_overloaded(&self, node: usize, at: u64) -> bool {
-        self.plan.scenario == Scenario::Overload && self.is_victim(node) && at >= BEGIN && (at / BOUT).is_multiple_of(2)
+        self.plan.scenario == Scenario::Overload
+            && self.is_victim(node)
+            && at >= BEGIN
+            && (at / OVERLOAD_PHASE).is_multiple_of(2)
     }
 
     /// The maximum lateness of a node's timers. An overloaded node may also have punctual timers but a saturated
     /// network.
     pub(super) fn lateness(&self, node: usize, at: u64) -> u64 {
-        if self.is_overloaded(node, at) && (at / BOUT).is_multiple_of(4) { 4_000 } else { 0 }
+        if self.is_overloaded(node, at) && (at / OVERLOAD_PHASE).is_multiple_of(4) { 4_000 } else { 0 }
     }
 
     /// Returns the start and end of the outage for which a server must get a verdict.

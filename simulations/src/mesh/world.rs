@@ -32,7 +32,7 @@ const BEGAN: u64 = 1_000_000_000_000;
 const COMMIT_MS: u64 = 50;
 
 /// The size of one in this many reports is measured.
-const MEASURED_ONE_OF: u64 = 64;
+const SAMPLE_EVERY: u64 = 64;
 
 /// A scheduled event.
 enum Step {
@@ -203,7 +203,7 @@ impl Mesh {
         self.plan_at(self.now + ms(REPORT_INTERVAL), Step::Report(from));
         let report = self.probers[from].report(MonotonicTime((BEGAN + self.now) * 1_000_000));
         self.reports += 1;
-        if self.reports.is_multiple_of(MEASURED_ONE_OF) {
+        if self.reports.is_multiple_of(SAMPLE_EVERY) {
             self.measured = (self.measured.0 + 1, self.measured.1 + bytes(&report));
         }
         if !self.rng.random_bool(self.faults.report_loss(from, self.now)) {

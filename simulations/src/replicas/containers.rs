@@ -111,7 +111,7 @@ struct Machine {
     /// Whether the engine has shut down.
     is_down: bool,
     /// Whether the containers that start now escape their keepers, and cannot be removed either.
-    has_escapes: bool,
+    containers_escape: bool,
     /// The images by digest, and whether each was built on this host.
     images: BTreeMap<String, bool>,
     containers: BTreeMap<String, SimContainer>,
@@ -343,7 +343,7 @@ impl SimEngines {
         let Some(container) = machine.containers.get_mut(id).filter(|container| !container.runs()) else { return };
         container.seen.state = ContainerState::Running { pid };
         container.started = Instant::now();
-        container.has_escaped = machine.has_escapes;
+        container.has_escaped = machine.containers_escape;
         container.seen.run = pid.to_string();
         container.seen.endpoints = service::endpoints(pid);
         container.cause = ExitCause::Own;
@@ -442,8 +442,8 @@ impl SimEngines {
 
     /// While this is set, containers that start on the host escape: keepers cannot supervise or kill them, and the
     /// engine cannot remove them.
-    pub fn set_escapes(&self, host: Host, has_escapes: bool) {
-        self.change(|truth| truth.machine(host).has_escapes = has_escapes);
+    pub fn set_escapes(&self, host: Host, containers_escape: bool) {
+        self.change(|truth| truth.machine(host).containers_escape = containers_escape);
     }
 
     /// Returns a workload's replicas that have a running container. An original that runs alone has epoch 0.

@@ -30,7 +30,7 @@ impl SimReplicaRunner {
         let mut effects = Vec::new();
         let mut was_asked = false;
         let mut kill_timer = keeper.killed_at(due);
-        let mut stands_still = false;
+        let mut is_suspended = false;
         let mut kill = None;
         let mut is_old = false;
         while self.clock.now() < ends {
@@ -44,7 +44,7 @@ impl SimReplicaRunner {
                         continue;
                     }
                     Some(Signal::StopKeeper) => {
-                        stands_still = true;
+                        is_suspended = true;
                         was_asked = true;
                         due = MonotonicTime::NEVER;
                         ends = ends.min(kill_timer);
@@ -57,7 +57,7 @@ impl SimReplicaRunner {
             };
             let before = keeper.phase;
             let now = self.clock.now();
-            if stands_still || now >= ends {
+            if is_suspended || now >= ends {
                 continue;
             }
             keeper.on(Turn { now, ..Turn::default() }, event, &mut effects);

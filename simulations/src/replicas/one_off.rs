@@ -72,7 +72,7 @@ struct State {
 }
 
 /// How long a command takes, and its exit status.
-pub(super) fn course(words: &[String]) -> (Duration, i32) {
+pub(super) fn duration_and_status(words: &[String]) -> (Duration, i32) {
     let seconds = words.get(1).and_then(|word| word.parse().ok()).unwrap_or(0);
     (Duration::from_secs(seconds), words.get(2).and_then(|word| word.parse().ok()).unwrap_or(0))
 }
@@ -99,7 +99,7 @@ pub(super) fn open(runner: &SimReplicaRunner, start: OneOffStart) -> Result<OneO
     let keeper = Arc::new(one_off.clone());
     let start = async move {
         lock(&one_off.0.state).is_started = true;
-        let (takes, status) = course(&request.words);
+        let (takes, status) = duration_and_status(&request.words);
         one_off.exit_after(takes, status);
         let version = one_off.0.version.clone();
         let ended = move || -> CommandFuture<i32> { Box::pin(one_off.clone().until(|state| state.status.map(Ok))) };

@@ -10,7 +10,7 @@ use crate::network::Host;
 pub(crate) const END: &[u8] = b"\r\n\r\n";
 
 /// The prefixes that distinguish a visit from a health check.
-const BEGINNINGS: [&[u8]; 2] = [b"GET /visit/", b"POST /visit/"];
+const PREFIXES: [&[u8]; 2] = [b"GET /visit/", b"POST /visit/"];
 
 /// A request whose path encodes all of its properties.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
@@ -54,11 +54,11 @@ impl SimRequest {
 
     /// Whether these bytes could be the start of an incomplete visit.
     pub(super) fn is_partial(bytes: &[u8]) -> bool {
-        BEGINNINGS.iter().any(|start| bytes.starts_with(start) || start.starts_with(bytes)) && !bytes.ends_with(END)
+        PREFIXES.iter().any(|start| bytes.starts_with(start) || start.starts_with(bytes)) && !bytes.ends_with(END)
     }
 
     pub(super) fn parse(request: &[u8]) -> Option<Self> {
-        let rest = BEGINNINGS.iter().find_map(|start| request.strip_prefix(*start))?;
+        let rest = PREFIXES.iter().find_map(|start| request.strip_prefix(*start))?;
         serde_json::from_slice(rest.split(|byte| *byte == b' ').next()?).ok()
     }
 

@@ -13,7 +13,7 @@ use super::{
 use crate::{growth::NAMES, world::World};
 
 /// How much later than forecast a successor may start. This allows for an election and a few reports.
-const LATE_AT_MOST: Duration = REPORT_STALE.saturating_mul(2);
+const START_SLACK: Duration = REPORT_STALE.saturating_mul(2);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum FaultKind {
@@ -142,7 +142,7 @@ impl<'a> Case<'a> {
         if outcome == Outcome::FewerReplicas && after.len() >= self.before.len() {
             return Err((FaultKind::NeedlessWarning, "it has as many replicas as before".to_owned()));
         }
-        let latest = Duration::from_secs(self.forecast.after_seconds.unwrap_or_default()) + LATE_AT_MOST;
+        let latest = Duration::from_secs(self.forecast.after_seconds.unwrap_or_default()) + START_SLACK;
         if *changed > latest {
             return Err((FaultKind::FalsePromise, format!("its replicas still changed after {changed:?}")));
         }
@@ -155,7 +155,7 @@ impl<'a> Case<'a> {
         if let Err(refusal) = fleet::promote(world, standby).await {
             return Err((FaultKind::FalsePromise, format!("the promotion was refused: {refusal}")));
         }
-        sleep(LATE_AT_MOST).await;
+        sleep(START_SLACK).await;
         if fleet::replicas(world, &self.workload.name).contains_key(standby.as_str()) {
             Ok(())
         } else {

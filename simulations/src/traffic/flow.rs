@@ -81,13 +81,13 @@ const STEADY: Pace = Pace { bytes: 1_600, every: Duration::from_millis(200) };
 /// 64 kbit/s in bursts of some twenty packets and more.
 const BURSTS: Pace = Pace { bytes: 40_000, every: Duration::from_secs(5) };
 /// The opposite direction: requests and confirmations.
-const LITTLE: Pace = Pace { bytes: 100, every: Duration::from_secs(1) };
+const LOW_RATE: Pace = Pace { bytes: 100, every: Duration::from_secs(1) };
 
 impl Plan {
     /// Generates a random plan. Every second slot keeps its flow open for the whole run.
     pub fn draw(slot: usize, rng: &mut StdRng) -> Self {
         let main = if rng.random_bool(0.7) { STEADY } else { BURSTS };
-        let (up, down) = if rng.random_bool(0.5) { (main, LITTLE) } else { (LITTLE, main) };
+        let (up, down) = if rng.random_bool(0.5) { (main, LOW_RATE) } else { (LOW_RATE, main) };
         let after = Duration::from_millis(rng.random_range(1_000..25_000));
         let ending = match rng.random_range(0..4) {
             _ if slot.is_multiple_of(2) => Ending::AtTheEnd,
@@ -103,14 +103,14 @@ impl Plan {
     pub(super) fn draw_late_reader(rng: &mut StdRng) -> Self {
         let direction = if rng.random_bool(0.5) { Direction::Up } else { Direction::Down };
         let ending = Ending::ReadLate(direction, Duration::from_secs(rng.random_range(70..=130)));
-        Self { up: LITTLE, down: LITTLE, ending, rest_bytes: rng.random_range(300_000..500_000) }
+        Self { up: LOW_RATE, down: LOW_RATE, ending, rest_bytes: rng.random_range(300_000..500_000) }
     }
 
     /// A subscriber that falls far behind its publisher.
     pub(super) fn draw_slow_reader(rng: &mut StdRng) -> Self {
         let direction = if rng.random_bool(0.5) { Direction::Up } else { Direction::Down };
         let ending = Ending::ReadSlowly(direction, Duration::from_secs(rng.random_range(20..=45)));
-        Self { up: LITTLE, down: LITTLE, ending, rest_bytes: rng.random_range(1_200_000..1_500_000) }
+        Self { up: LOW_RATE, down: LOW_RATE, ending, rest_bytes: rng.random_range(1_200_000..1_500_000) }
     }
 
     /// How a direction is written.

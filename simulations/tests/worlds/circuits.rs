@@ -45,7 +45,7 @@ fn admitted(fleet: &Fleet) -> BTreeMap<NodeId, u64> {
     fleet.relays.iter().map(count).collect()
 }
 
-async fn go_on(flows: &mut [Flow]) {
+async fn assert_flows_work(flows: &mut [Flow]) {
     for flow in flows {
         within("every flow continues", seconds(1), flow.echo()).await;
     }
@@ -88,7 +88,7 @@ fn each_relay_that_takes_new_connections_has_a_circuit() {
 
         let dead = fleet.current_relay();
         fleet.crash(dead);
-        go_on(&mut open).await;
+        assert_flows_work(&mut open).await;
         until("another relay is assigned", seconds(15), || {
             let assigned = fleet.assigned_relays();
             assigned.len() == usize::from(SPREAD_DEFAULT) && !assigned.contains(&fleet.id(dead))
@@ -104,7 +104,7 @@ fn each_relay_that_takes_new_connections_has_a_circuit() {
             fleet.assigned_relays().iter().all(|relay| there.contains(relay))
         })
         .await;
-        go_on(&mut open).await;
+        assert_flows_work(&mut open).await;
         fleet.open().await.echo().await;
     });
 }
@@ -135,7 +135,7 @@ fn link_spread_sets_the_number_of_relays() {
         let took = until("only one relay is assigned", seconds(35), || fleet.assigned_relays().len() == 1).await;
         assert!(took >= seconds(30), "{took:?}");
         assert!(circuit_relays(&fleet).iter().all(|relay| fleet.assigned_relays() == [*relay]));
-        go_on(&mut open).await;
+        assert_flows_work(&mut open).await;
         drop(open);
         until("one circuit is left", seconds(90), || circuit_relays(&fleet) == fleet.assigned_relays()).await;
         let mut open = vec![fleet.open().await, fleet.open().await];
@@ -146,7 +146,7 @@ fn link_spread_sets_the_number_of_relays() {
         until("the other link's spread applies", seconds(15), || fleet.assigned_relays().len() == 2).await;
         fleet.world.propose(Action::LinkRemove { link: back }).await.unwrap();
         until("the removed link's spread no longer applies", seconds(35), || fleet.assigned_relays().len() == 1).await;
-        go_on(&mut open).await;
+        assert_flows_work(&mut open).await;
     });
 }
 
@@ -162,17 +162,17 @@ fn a_surplus_circuit_closes_after_a_minute_without_a_flow() {
         let drain = |draining| Action::RelayDrain { relay: id, draining };
         fleet.world.propose(drain(true)).await.unwrap();
         until("all circuits have left the relay", seconds(2), || !circuit_relays(&fleet).contains(&id)).await;
-        go_on(&mut open).await;
+        assert_flows_work(&mut open).await;
         tokio::time::sleep(seconds(100)).await;
         assert_eq!(fleet.circuits(fleet.web).len(), 2, "both circuits still have flows");
-        go_on(&mut open).await;
+        assert_flows_work(&mut open).await;
 
         drop(open.pop());
         tokio::time::sleep(seconds(55)).await;
         assert_eq!(circuit_relays(&fleet).len(), 2);
         until("the empty circuit is closed", seconds(12), || fleet.circuits(fleet.web).len() == 1).await;
         until("the target closes the circuit too", seconds(2), || fleet.circuits(fleet.db).len() == 1).await;
-        go_on(&mut open).await;
+        assert_flows_work(&mut open).await;
         drop(open.pop());
         tokio::time::sleep(seconds(120)).await;
         assert_eq!(circuit_relays(&fleet).len(), 1, "the last circuit should stay open");
@@ -184,7 +184,7 @@ fn a_surplus_circuit_closes_after_a_minute_without_a_flow() {
             open.push(fleet.open().await);
         }
         assert_eq!(flows(&fleet).into_values().collect::<Vec<_>>(), [2, 2]);
-        go_on(&mut open).await;
+        assert_flows_work(&mut open).await;
     });
 }
 

@@ -82,7 +82,7 @@ fn rejects_changes_with_clear_error_without_quorum() {
             let others = [0, 1, 2].into_iter().filter(|other| *other != left);
             others.clone().for_each(|other| world.crash(other));
             tokio::time::sleep(seconds(10)).await;
-            refused_at_once(&world).await;
+            assert_rejected_immediately(&world).await;
             world.start(others.clone().next().unwrap()).await.unwrap();
             within("the change is accepted", seconds(20), async {
                 while world.link("second", &[0], 5_002, 1, 5_003).await.is_err() {
@@ -94,7 +94,7 @@ fn rejects_changes_with_clear_error_without_quorum() {
     }
 }
 
-async fn refused_at_once(world: &World) {
+async fn assert_rejected_immediately(world: &World) {
     let began = Instant::now();
     let refused = world.link("second", &[0], 5_002, 1, 5_003).await.expect_err("there is no quorum");
     assert!(began.elapsed() <= ms(10), "rejected after {:?}: {refused}", began.elapsed());

@@ -46,7 +46,7 @@ const B: usize = 4;
 const C: usize = 5;
 
 /// How often a wait checks the properties.
-const LOOK_EVERY: Duration = ms(500);
+const CHECK_INTERVAL: Duration = ms(500);
 
 struct Shop {
     world: World,
@@ -185,7 +185,7 @@ impl Shop {
         while !is(self) {
             assert!(began.elapsed() < limit, "timed out after {limit:?}: {what}\n{}", self.describe());
             sleep(every).await;
-            if self.looked.elapsed() >= LOOK_EVERY {
+            if self.looked.elapsed() >= CHECK_INTERVAL {
                 self.look().await;
             }
         }

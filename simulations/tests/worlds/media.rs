@@ -57,7 +57,7 @@ async fn churn(fleet: &mut MediaFleet) {
         if round % 2 == 0 {
             race(fleet);
             fleet.world.hosts[index].disk.stop_at(Some(fleet.world.rng.random_range(1..8)));
-            fleet.powerless = Some(index);
+            fleet.losing_power = Some(index);
         }
         fleet.pass(ms(1_250)).await;
         fleet.reboot(index).await;
@@ -184,8 +184,8 @@ fn locally_detected_relay_loss_applies_immediately_and_reaches_next_snapshot() {
         fleet.pass(ms(50)).await;
         let next = fleet.place(FIRST).unwrap();
         assert_ne!(next, relay);
-        let is_told = |fleet: &MediaFleet| fleet.view(other).findings.lost_by.contains_key(&relay);
-        fleet.until("the other balancers are notified", seconds(1), is_told).await;
+        let is_notified = |fleet: &MediaFleet| fleet.view(other).findings.lost_by.contains_key(&relay);
+        fleet.until("the other balancers are notified", seconds(1), is_notified).await;
         assert_eq!(fleet.place(other).as_ref(), Ok(&relay));
 
         fleet.lost.insert((FIRST + 1, relay));

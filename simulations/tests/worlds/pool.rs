@@ -139,13 +139,13 @@ impl Watch {
             let to = self.fleet.world.index_of(status.relay.unwrap()).unwrap();
             let Some(from) = self.placed.insert(key, to).filter(|from| *from != to) else { continue };
             let reason = status.reason.unwrap();
-            let well_for = |relay| self.healed.get(&relay).map_or(Duration::MAX, Instant::elapsed);
-            let was_ill = |within| self.faults.contains_key(&from) || well_for(from) < within;
+            let healthy_for = |relay| self.healed.get(&relay).map_or(Duration::MAX, Instant::elapsed);
+            let was_faulty = |within| self.faults.contains_key(&from) || healthy_for(from) < within;
             let is_justified = match reason {
-                MoveReason::Nearer | MoveReason::Assigned if from == AMS => well_for(to) >= REBALANCE_AFTER,
+                MoveReason::Nearer | MoveReason::Assigned if from == AMS => healthy_for(to) >= REBALANCE_AFTER,
                 // The relay failed and is not trusted again yet, or it was slow, which takes a while to measure.
-                MoveReason::Nearer | MoveReason::Assigned => was_ill(seconds(300)),
-                _ => was_ill(seconds(5)),
+                MoveReason::Nearer | MoveReason::Assigned => was_faulty(seconds(300)),
+                _ => was_faulty(seconds(5)),
             };
             assert!(is_justified, "from {from} to {to} as {reason}, with {:?} and {:?}", self.faults, self.healed);
             self.moves.push((from, to, reason));

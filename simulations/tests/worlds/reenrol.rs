@@ -207,8 +207,8 @@ fn old_certificate_is_rejected_after_reenrolment() {
         let new = fleet.world.add(HostPlan { name: "db-again", role: Role::Node });
         fleet.world.reenrol(new, invitation).await.unwrap();
         fleet.start(new).await;
-        let is_out = || fleet.relays.iter().all(|relay| !fleet.session_is_up(old, *relay));
-        until("no relay serves the old key", seconds(90), is_out).await;
+        let is_disconnected = || fleet.relays.iter().all(|relay| !fleet.session_is_up(old, *relay));
+        until("no relay serves the old key", seconds(90), is_disconnected).await;
         let end = ended(&mut *flow.near.read);
         within("the node's flow ends", seconds(90), end).await;
         fleet.db = new;

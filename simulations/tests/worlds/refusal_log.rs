@@ -64,7 +64,7 @@ fn logs_first_relay_rejection_then_a_reminder_each_minute_then_recovery() {
             let mut near = fleet.connect(NEAR_PORT).await;
             assert_eq!(within("the connection is rejected", seconds(10), ended(&mut *near.read)).await, End::Reset);
         }
-        let relieved = began.elapsed().as_secs();
+        let recovered_at = began.elapsed().as_secs();
         left.0.store(500, Ordering::Relaxed);
         for _ in 0..3 {
             sleep(seconds(1)).await;
@@ -77,7 +77,7 @@ fn logs_first_relay_rejection_then_a_reminder_each_minute_then_recovery() {
             (0, "WARN", "relay refuses new tunnels; trying other relays first"),
             (60, "WARN", "still refuses"),
             (120, "WARN", "still refuses"),
-            (relieved, "INFO", "admits again"),
+            (recovered_at, "INFO", "admits again"),
         ];
         assert_eq!(lines.len(), expected.len(), "{lines:#?}");
         for ((at, line), (second, level, words)) in lines.iter().zip(expected) {

@@ -26,7 +26,7 @@ use crate::support::{
 };
 
 /// Longer than the time for which a circuit measures its relays after a change.
-const COMES_TO_REST: Duration = seconds(40);
+const SETTLE_TIME: Duration = seconds(40);
 
 /// Long enough for two renewals of the snapshot's lease.
 const COUNTED: Duration = seconds(120);
@@ -47,7 +47,7 @@ struct Sent {
 
 /// Counts what hosts send once the fleet is idle.
 async fn sent_at_rest<const N: usize>(fleet: &Fleet, hosts: [usize; N]) -> [Sent; N] {
-    sleep(COMES_TO_REST).await;
+    sleep(SETTLE_TIME).await;
     let addresses = hosts.map(|index| fleet.world.hosts[index].host.ip());
     let counts = Arc::new(Mutex::new([Sent::default(); N]));
     let counting = Arc::clone(&counts);
@@ -145,7 +145,7 @@ fn node_with_20_idle_peers_and_100_idle_connections_uses_little_bandwidth() {
 fn closing_surplus_circuit_triggers_no_extra_probes() {
     run(|| async {
         let mut fleet = Fleet::new(408, PathCondition::default(), 1).await;
-        sleep(COMES_TO_REST).await;
+        sleep(SETTLE_TIME).await;
         assert_eq!(fleet.circuits(fleet.web).len(), 2);
         fleet.crash(fleet.relays[1]);
         let ends = sent_at_rest(&fleet, [fleet.web, fleet.db]).await;
@@ -189,7 +189,7 @@ fn first_message_after_idle_fails_over_quickly_from_dead_relay() {
                 for _ in 0..cases(1, 2) {
                     // The ends take turns sending first.
                     std::mem::swap(&mut flow.near, &mut flow.far);
-                    sleep(COMES_TO_REST).await;
+                    sleep(SETTLE_TIME).await;
                     let relay = fleet.current_relay();
                     fleet.crash(relay);
                     sleep(ms(dead_ms)).await;
@@ -210,7 +210,7 @@ fn first_connection_after_idle_fails_over_quickly_from_dead_relay() {
     for (icmp, relay) in all.into_iter().take(cases(3, 6)) {
         run(move || async move {
             let mut fleet = Fleet::new(403, PathCondition { icmp, ..PathCondition::default() }, 2).await;
-            sleep(COMES_TO_REST).await;
+            sleep(SETTLE_TIME).await;
             fleet.crash(fleet.relays[relay]);
             let began = Instant::now();
             fleet.open().await;
@@ -225,7 +225,7 @@ fn idle_circuits_leave_partitioned_relay_within_5_s() {
     for (is_consumer, is_outward) in [(true, true), (true, false), (false, true), (false, false)] {
         run(move || async move {
             let fleet = Fleet::new(404, PathCondition::default(), 2).await;
-            sleep(COMES_TO_REST).await;
+            sleep(SETTLE_TIME).await;
             let node = if is_consumer { fleet.web } else { fleet.db };
             let relay = fleet.current_relay();
             let (from, to) = if is_outward { (node, relay) } else { (relay, node) };
@@ -246,7 +246,7 @@ fn idle_circuits_leave_partitioned_relay_within_5_s() {
 fn idle_circuits_leave_relay_whose_latency_increases() {
     run(|| async {
         let fleet = Fleet::new(405, PathCondition::default(), 2).await;
-        sleep(COMES_TO_REST).await;
+        sleep(SETTLE_TIME).await;
         let relay = fleet.current_relay();
         for node in [fleet.web, fleet.db] {
             let node = fleet.world.hosts[node].host;
@@ -268,7 +268,7 @@ fn status_reports_idle_link_failure_within_30_s() {
     for (host_dies, asks_consumer) in [(true, true), (true, false), (false, true), (false, false)] {
         run(move || async move {
             let mut fleet = Fleet::new(406, PathCondition::default(), 2).await;
-            sleep(COMES_TO_REST).await;
+            sleep(SETTLE_TIME).await;
             let is_named = |fleet: &Fleet| {
                 let status: Status = if asks_consumer { fleet.status(fleet.web) } else { fleet.fleet_status() };
                 status.problems.iter().any(|problem| problem.code == "LINK_DOWN" && problem.subject == "link sql")
@@ -292,7 +292,7 @@ fn an_idle_connection_whose_peer_is_gone_waits_and_is_then_reset() {
     run(|| async {
         let mut fleet = Fleet::new(407, PathCondition::default(), 2).await;
         let mut flow = fleet.open().await;
-        sleep(COMES_TO_REST).await;
+        sleep(SETTLE_TIME).await;
         fleet.crash(fleet.db);
         let began = Instant::now();
         let wait = seconds(FLOW_WAIT_DEFAULT_SECONDS);

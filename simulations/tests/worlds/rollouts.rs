@@ -155,7 +155,7 @@ struct Outcome {
     lost: Vec<Option<String>>,
     /// The hosts on which the new program was seen.
     reached: BTreeSet<Host>,
-    fewest_well: usize,
+    fewest_healthy: usize,
     /// The time until the rollout left the proving state.
     proving: Duration,
 }
@@ -165,7 +165,7 @@ struct Outcome {
 async fn update(world: &mut World, next: &SimProgram, kills: bool) -> Outcome {
     let network = world.hosts[EDGE].applications.clone();
     let mut reached = BTreeSet::new();
-    let mut fewest_well = usize::MAX;
+    let mut fewest_healthy = usize::MAX;
     let mut proving = None;
     let watching = async {
         let began = Instant::now();
@@ -177,7 +177,7 @@ async fn update(world: &mut World, next: &SimProgram, kills: bool) -> Outcome {
             assert!(began.elapsed() < seconds(200), "{next:?} did not end: {:#?}", record(world));
             let now = replicas(world);
             reached.extend(now.iter().filter(|replica| replica.command[1] == "v2").map(|replica| replica.host));
-            fewest_well = fewest_well.min(now.iter().filter(|replica| replica.is_well).count());
+            fewest_healthy = fewest_healthy.min(now.iter().filter(|replica| replica.is_well).count());
             if rollout(world).state != RolloutState::Proving {
                 proving.get_or_insert_with(|| began.elapsed());
             }
@@ -196,7 +196,7 @@ async fn update(world: &mut World, next: &SimProgram, kills: bool) -> Outcome {
     };
     let lost = unanswered(network, Box::pin(watching)).await;
     assert_eq!(world.replicas.doubles(), Vec::<String>::new());
-    Outcome { rollout: rollout(world), lost, reached, fewest_well, proving: proving.unwrap() }
+    Outcome { rollout: rollout(world), lost, reached, fewest_healthy, proving: proving.unwrap() }
 }
 
 /// Rolls out a bad update to three replicas, with and without losing leaders. `judge` makes additional assertions.
@@ -211,7 +211,7 @@ fn is_rolled_back(seed: u64, next: &SimProgram, judge: fn(&Outcome)) {
             let after = replicas(&world);
             assert_eq!((rollout.state, versions(&world)), (RolloutState::RolledBack, vec!["v1".to_owned(); 3]));
             let untouched = before.iter().filter(|replica| after.contains(replica)).count();
-            assert_eq!((untouched, outcome.fewest_well), (2, 2), "{outcome:?}");
+            assert_eq!((untouched, outcome.fewest_healthy), (2, 2), "{outcome:?}");
             let [failure] = &rollout.failures[..] else { panic!("{outcome:?}") };
             assert!(failure.kind == FailureKind::Replica && rollout.output.contains("v2 starts"), "{outcome:?}");
             // The clocks of two hosts differ by up to a second.
@@ -256,7 +256,7 @@ fn av25_a_good_version_loses_no_request() {
             let all = vec!["v2".to_owned(); 3];
             assert_eq!((outcome.rollout.state, versions(&world)), (RolloutState::Done, all), "{outcome:?}");
             assert!(outcome.lost.is_empty() && outcome.rollout.failures.is_empty(), "{outcome:?}");
-            assert!(outcome.fewest_well >= 2, "{outcome:?}");
+            assert!(outcome.fewest_healthy >= 2, "{outcome:?}");
             assert!((seconds(60)..seconds(80)).contains(&outcome.proving), "{outcome:?}");
         });
     }

@@ -34,7 +34,7 @@ const ANSWER_BYTES: [usize; 5] = [1_000_000, 100_000, 300_000, 100_000, 150_000]
 const CLIENTS: u8 = 6;
 
 /// How long a client waits between two requests.
-const THINKS_FOR: Duration = ms(200);
+const THINK_TIME: Duration = ms(200);
 
 /// The offset and length of a request's response in the flow content. Bytes from another response do not match.
 const fn answer_to(request: u8) -> (usize, usize) {
@@ -95,7 +95,7 @@ impl Clients {
                     slowest = slowest.max(fetch(&network, link, request).await);
                     bytes += answer_to(request).1;
                     request = request.wrapping_add(CLIENTS);
-                    sleep(THINKS_FOR).await;
+                    sleep(THINK_TIME).await;
                 }
                 (slowest, bytes)
             }

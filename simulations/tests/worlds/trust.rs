@@ -216,8 +216,8 @@ fn certificate_is_valid_only_for_its_roles() {
         for index in [fleet.web, fra] {
             let outbound = &fleet.node(index).context().outbound;
             let expect = ExpectedPeer { node: None, role: Role::Control };
-            let posing = outbound.connect(address(fra), Protocol::Control, expect, transport::control()).await;
-            assert!(posing.is_err(), "a relay must reject the control protocol");
+            let impersonation = outbound.connect(address(fra), Protocol::Control, expect, transport::control()).await;
+            assert!(impersonation.is_err(), "a relay must reject the control protocol");
 
             let expect = ExpectedPeer { node: Some(fleet.id(AMS)), role: Role::Control };
             let control = outbound.connect(address(AMS), Protocol::Control, expect, transport::control()).await;

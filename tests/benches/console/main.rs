@@ -112,17 +112,17 @@ async fn handle(handles: &[Handle<Sum>], handled: &AtomicU64) -> f64 {
 }
 
 /// The nanoseconds per message with and without counters, for a state of `size` entries.
-async fn a_message(size: u64) -> (f64, f64) {
-    let (_dear_root, dear_handles, dear_handled) = few(true, size).await;
-    let (_cheap_root, cheap_handles, cheap_handled) = few(false, size).await;
-    let mut dear = Vec::new();
-    let mut cheap = Vec::new();
+async fn nanoseconds_per_message(size: u64) -> (f64, f64) {
+    let (_counted_root, counted_handles, counted_handled) = few(true, size).await;
+    let (_plain_root, plain_handles, plain_handled) = few(false, size).await;
+    let mut with_counters = Vec::new();
+    let mut without_counters = Vec::new();
     // The first round of each is a warm-up that fills the buffers, and is discarded.
     for _ in 0..=ROUNDS {
-        cheap.push(handle(&cheap_handles, &cheap_handled).await);
-        dear.push(handle(&dear_handles, &dear_handled).await);
+        without_counters.push(handle(&plain_handles, &plain_handled).await);
+        with_counters.push(handle(&counted_handles, &counted_handled).await);
     }
-    (median(dear.split_off(1)), median(cheap.split_off(1)))
+    (median(with_counters.split_off(1)), median(without_counters.split_off(1)))
 }
 
 /// Sends messages to these actors indefinitely, as fast as they handle them, and keeps a few queued for each. There is
@@ -222,7 +222,8 @@ fn large_node() -> (Duration, Duration, f64, f64) {
 fn actors() -> Value {
     let one_thread = tokio::runtime::Builder::new_current_thread().enable_all().build();
     let one_thread = one_thread.expect("failed to spawn a thread");
-    let (small, large) = one_thread.block_on(async { (a_message(0).await, a_message(LARGE).await) });
+    let (small, large) =
+        one_thread.block_on(async { (nanoseconds_per_message(0).await, nanoseconds_per_message(LARGE).await) });
     let costs = |(with, without): (f64, f64)| with - without;
     for (name, of) in [("a small state", small), ("a large state", large)] {
         let (with, without) = of;

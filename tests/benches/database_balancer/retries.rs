@@ -49,10 +49,10 @@ pub(crate) fn measure(count: u32, report: &mut Report) -> Result<(), String> {
     nodes[1].stop_listening();
     let refused = times(count)?;
     // Nothing accepts connections and the backlog is full, so the next attempt is dropped.
-    let door = Socket::new(Domain::IPV4, Type::STREAM, None).map_err(output)?;
-    door.set_reuse_address(true).map_err(output)?;
-    door.bind(&nodes[1].address.into()).map_err(output)?;
-    door.listen(0).map_err(output)?;
+    let listen_socket = Socket::new(Domain::IPV4, Type::STREAM, None).map_err(output)?;
+    listen_socket.set_reuse_address(true).map_err(output)?;
+    listen_socket.bind(&nodes[1].address.into()).map_err(output)?;
+    listen_socket.listen(0).map_err(output)?;
     let _waits = TcpStream::connect(nodes[1].address).map_err(output)?;
     let swallowed = times(count.div_ceil(10))?;
     let mut table = Table::new(["the first node", "p50 ms", "p99 ms", "longest ms"]);

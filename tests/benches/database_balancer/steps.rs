@@ -118,16 +118,17 @@ fn round_of(tool: &Tool, chosen: &[&str], size: Size, pgbench: Option<&PathBuf>)
         // Measure sequentially, and then with as many parallel clients as pgbench uses.
         for (place, clients) in [(0, 1), (1, 16)] {
             let each = size.connections / clients;
-            let (cpu, ()) = costing(tool.pids[0], || load::connections(tool.plain, clients, each).map_err(output))?;
+            let (cpu, ()) = measure_cpu(tool.pids[0], || load::connections(tool.plain, clients, each).map_err(output))?;
             stats.push((place, cpu * 1e6 / f64::from(each * clients)));
         }
     }
     if let (Some(pgbench), Some(postgres)) = (pgbench, tool.postgres) {
-        let (cpu, count) = costing(tool.pids[1], || load::transactions(pgbench, postgres.port(), size.transactions))?;
+        let (cpu, count) =
+            measure_cpu(tool.pids[1], || load::transactions(pgbench, postgres.port(), size.transactions))?;
         stats.push((2, cpu * 1e6 / count));
     }
     if chosen.contains(&"bulk") {
-        let (cpu, took) = costing(tool.pids[0], || load::bulk(tool.plain, size.bytes).map_err(output))?;
+        let (cpu, took) = measure_cpu(tool.pids[0], || load::bulk(tool.plain, size.bytes).map_err(output))?;
         stats.push((3, cpu * 1e9 / size.bytes as f64));
         stats.push((4, size.bytes as f64 / 1e6 / took.as_secs_f64()));
     }
@@ -135,7 +136,7 @@ fn round_of(tool: &Tool, chosen: &[&str], size: Size, pgbench: Option<&PathBuf>)
 }
 
 /// Runs `work`, and returns the CPU seconds that the process and its children used in that time, and the result.
-fn costing<T>(pid: u32, work: impl FnOnce() -> Result<T, String>) -> Result<(f64, T), String> {
+fn measure_cpu<T>(pid: u32, work: impl FnOnce() -> Result<T, String>) -> Result<(f64, T), String> {
     let before = cost::exact_cpu_seconds(&[pid]);
     let value = work()?;
     Ok((cost::exact_cpu_seconds(&[pid]) - before, value))

@@ -25,7 +25,7 @@ pub(crate) struct Tool {
     pub(crate) postgres: Option<SocketAddr>,
     /// The processes for the plain connections, and those for PostgreSQL.
     pub(crate) pids: [u32; 2],
-    _lives: Backing,
+    _backing: Backing,
 }
 
 enum Backing {
@@ -114,7 +114,7 @@ fn started(
     process.listens(loopback(ports[0]), Duration::from_secs(10))?;
     let postgres = postgres.map(|_| loopback(ports[1]));
     let pids = [process.pid(); 2];
-    Ok(Tool { name, plain: loopback(ports[0]), postgres, pids, _lives: Backing::Process { _process: process } })
+    Ok(Tool { name, plain: loopback(ports[0]), postgres, pids, _backing: Backing::Process { _process: process } })
 }
 
 /// The probe settings for the fake nodes.
@@ -143,5 +143,5 @@ pub(crate) fn postroad(node: &Node, postgres: Option<SocketAddr>) -> Tool {
         balancers.push(balancer);
         address
     });
-    Tool { name: "postroad", plain: address, postgres, pids, _lives: Backing::Balancers { _balancers: balancers } }
+    Tool { name: "postroad", plain: address, postgres, pids, _backing: Backing::Balancers { _balancers: balancers } }
 }

@@ -63,10 +63,10 @@ impl OpenSsh {
         self.directory.join(format!("ssh-{name}"))
     }
 
-    fn serve(&self, mut command: Command, door: SocketAddr) -> Result<Process, String> {
-        command.args(["-D", "-e", "-o", &format!("ListenAddress={door}"), "-f"]).arg(self.file("server"));
-        let mut server = Process::start("sshd", &mut command, &self.file(&format!("{door}.log")))?;
-        server.listens(door, START_WITHIN)?;
+    fn serve(&self, mut command: Command, entry_address: SocketAddr) -> Result<Process, String> {
+        command.args(["-D", "-e", "-o", &format!("ListenAddress={entry_address}"), "-f"]).arg(self.file("server"));
+        let mut server = Process::start("sshd", &mut command, &self.file(&format!("{entry_address}.log")))?;
+        server.listens(entry_address, START_WITHIN)?;
         Ok(server)
     }
 
@@ -77,8 +77,8 @@ impl OpenSsh {
         command
     }
 
-    fn connect(&self, command: &mut Command, door: SocketAddr, near: SocketAddr) -> Result<Process, String> {
-        command.args(["-p", &door.port().to_string(), &door.ip().to_string()]);
+    fn connect(&self, command: &mut Command, entry_address: SocketAddr, near: SocketAddr) -> Result<Process, String> {
+        command.args(["-p", &entry_address.port().to_string(), &entry_address.ip().to_string()]);
         let mut client = Process::start("ssh", command, &self.file("client.log"))?;
         client.listens(near, START_WITHIN)?;
         Ok(client)
@@ -89,11 +89,11 @@ impl OpenSsh {
 pub(crate) fn forward(directory: &Path, target: SocketAddr) -> Result<Option<Tool>, String> {
     let Some(ssh) = OpenSsh::prepare(directory)? else { return Ok(None) };
     let found = ports(2)?;
-    let door = loopback(found[0]);
+    let entry_address = loopback(found[0]);
     let near = loopback(found[1]);
-    let far_end = ssh.serve(Command::new(&ssh.server), door)?;
+    let far_end = ssh.serve(Command::new(&ssh.server), entry_address)?;
     let mut command = ssh.client(near, target);
-    let near_end = ssh.connect(&mut command, door, near)?;
+    let near_end = ssh.connect(&mut command, entry_address, near)?;
     let tool = started(SSH, VERIFIES, near, vec![("consumer", near_end), ("target", far_end)]);
     Ok(Some(tool.restarted_by(command, ssh.file("client.log"))))
 }
@@ -106,12 +106,13 @@ pub(crate) fn through_jump_host(
     target: SocketAddr,
 ) -> Result<Option<Tool>, String> {
     let Some(ssh) = OpenSsh::prepare(directory)? else { return Ok(None) };
-    let door = |host| SocketAddr::from((wan::address(host), 22));
-    let serve = |host| ssh.serve(networks.command(host, &ssh.server.to_string_lossy()), door(host));
+    let entry_address = |host| SocketAddr::from((wan::address(host), 22));
+    let serve = |host| ssh.serve(networks.command(host, &ssh.server.to_string_lossy()), entry_address(host));
     let jump = serve(jump_host)?;
     let far_end = serve(target_host)?;
     let near = loopback(ports(1)?[0]);
     let mut command = ssh.client(near, target);
-    let near_end = ssh.connect(command.args(["-J", &door(jump_host).to_string()]), door(target_host), near)?;
+    let near_end =
+        ssh.connect(command.args(["-J", &entry_address(jump_host).to_string()]), entry_address(target_host), near)?;
     Ok(Some(started(SSH, VERIFIES, near, vec![("consumer", near_end), ("relay", jump), ("target", far_end)])))
 }

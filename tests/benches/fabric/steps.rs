@@ -314,7 +314,7 @@ fn goals(all: &[Series], figure: impl Fn(&Series) -> Option<Vec<f64>>, what: &st
     if let Some(ratios) = against(tools::STUNNEL) {
         println!("  {what}: {:.2} × stunnel's", median(&ratios));
     }
-    for other in tools::TO_BE_AHEAD_OF {
+    for other in tools::MUST_OUTPERFORM {
         if let Some(ratios) = against(other) {
             rounds::goal(report, &format!("{what}, as a multiple of that of {other}"), &ratios, 1.0);
         }

@@ -36,7 +36,7 @@ pub(crate) const SSH: &str = "ssh -L";
 const IROH: &str = "iroh (dumbpipe)";
 
 /// Tools that encrypt from node to node, as Postroad does, and that it must outperform.
-pub(crate) const TO_BE_AHEAD_OF: [&str; 3] = [RATHOLE, SSH, IROH];
+pub(crate) const MUST_OUTPERFORM: [&str; 3] = [RATHOLE, SSH, IROH];
 
 /// How long a tool may take before it carries connections.
 pub(crate) const START_WITHIN: Duration = Duration::from_secs(10);

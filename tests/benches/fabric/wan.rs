@@ -22,7 +22,7 @@ const PACKET_BYTES: usize = 1_500;
 
 /// The maximum number of packets in flight from one host, enough for 10 ms at 10 Gbit/s. Additional packets wait in the
 /// device's queue.
-const PACKETS_UNDER_WAY_MAX: usize = 8_192;
+const PACKETS_IN_FLIGHT_MAX: usize = 8_192;
 
 /// The address of a host in this network.
 pub(crate) const fn address(host: usize) -> Ipv4Addr {
@@ -31,7 +31,7 @@ pub(crate) const fn address(host: usize) -> Ipv4Addr {
 
 /// The network. Its threads exit when the hosts' namespaces are removed or this process exits.
 pub(crate) struct Wan {
-    lost_of_million: Arc<AtomicU32>,
+    loss_ppm: Arc<AtomicU32>,
 }
 
 impl Wan {
@@ -39,12 +39,12 @@ impl Wan {
     pub(crate) fn connect(networks: Networks, hosts: usize, delay: Duration) -> Result<Self, String> {
         let devices: Result<Vec<File>, String> = (0..hosts).map(|host| device(networks, host)).collect();
         let devices = Arc::new(devices?);
-        let lost_of_million = Arc::new(AtomicU32::new(0));
+        let loss_ppm = Arc::new(AtomicU32::new(0));
         for host in 0..hosts {
-            let (send, under_way) = mpsc::sync_channel::<(Instant, Vec<u8>)>(PACKETS_UNDER_WAY_MAX);
+            let (send, under_way) = mpsc::sync_channel::<(Instant, Vec<u8>)>(PACKETS_IN_FLIGHT_MAX);
             let from = Arc::clone(&devices);
             let to = Arc::clone(&devices);
-            let lost = Arc::clone(&lost_of_million);
+            let lost = Arc::clone(&loss_ppm);
             thread::spawn(move || {
                 let mut buffer = [0; PACKET_BYTES];
                 let mut random = StdRng::seed_from_u64(host as u64);
@@ -65,12 +65,12 @@ impl Wan {
                 }
             });
         }
-        Ok(Self { lost_of_million })
+        Ok(Self { loss_ppm })
     }
 
     /// Sets the fraction of packets that are lost between any two hosts.
     pub(crate) fn lose(&self, share: f64) {
-        self.lost_of_million.store((share * 1e6) as u32, Ordering::Relaxed);
+        self.loss_ppm.store((share * 1e6) as u32, Ordering::Relaxed);
     }
 }
 

@@ -31,7 +31,7 @@ const STANDBY: usize = 2;
 const MB: f64 = 1e6;
 
 /// The interval between copies during a measurement, in seconds.
-const OFTEN: u32 = 10;
+const COPY_INTERVAL_SECONDS: u32 = 10;
 
 /// The high pause limit lets a copy that exceeds the pause goal be measured instead of aborted.
 const SETTINGS: &str = "--copy-every 3600 --max-pause 10 --prove-after 1";

@@ -75,7 +75,7 @@ fn good() -> BTreeMap<String, Vec<u8>> {
 
 /// Repeatedly corrupts one file of a valid directory. Opening and reading everything must either succeed or report the
 /// corrupted file. No corrupted page may be read as valid, so every value must be one that was written.
-pub(crate) fn altered_databases_open_or_say_why(count: usize) {
+pub(crate) fn altered_databases_open_or_report_an_error(count: usize) {
     let good = good();
     let names: Vec<&String> = good.keys().collect();
     let mut numbers = Numbers(88);

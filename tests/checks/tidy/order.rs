@@ -7,7 +7,7 @@ use postroad_test_support::source::{Source, in_word};
 
 use super::{
     Violation,
-    rules::{ACTORS, CIRCLE_FILES_MAX, DECISIONS, ORDER, Order, REGISTERED},
+    rules::{ACTORS, CYCLE_FILES_MAX, DECISIONS, ORDER, Order, REGISTERED},
     violation,
 };
 
@@ -98,12 +98,14 @@ impl<'a> Tree<'a> {
 
     /// Resolves a path relative to the crate root, or returns `None` for a path in another crate.
     fn resolve_from_root(&self, file: &File<'a>, path: &[&'a str]) -> Option<Path<'a>> {
-        let ups = path.iter().take_while(|part| **part == "super").count();
+        let super_count = path.iter().take_while(|part| **part == "super").count();
         let child = || [&file.module[..], &path[..1]].concat();
         match path[0] {
             "crate" => Some(path[1..].to_vec()),
             "self" => Some([&file.module[..], &path[1..]].concat()),
-            "super" => Some([&file.module[..file.module.len().saturating_sub(ups)], &path[ups..]].concat()),
+            "super" => {
+                Some([&file.module[..file.module.len().saturating_sub(super_count)], &path[super_count..]].concat())
+            }
             _ if self.modules.contains_key(&(file.order.source, child())) => Some([&file.module[..], path].concat()),
             _ => None,
         }
@@ -237,10 +239,10 @@ fn reach(from: usize, imports: &[BTreeMap<usize, usize>]) -> BTreeSet<usize> {
 /// Whether all files are in one folder. The file with the folder's name next to it counts as part of the folder.
 fn in_one_folder(files: &[&File<'_>]) -> bool {
     let own = &files[0].module;
-    let lies_in = |file: &File<'_>, folder: &[&str]| {
+    let is_in_folder = |file: &File<'_>, folder: &[&str]| {
         file.module == folder || file.module.split_last().is_some_and(|(_, above)| above == folder)
     };
-    (own.len().saturating_sub(1)..=own.len()).any(|end| files.iter().all(|file| lies_in(file, &own[..end])))
+    (own.len().saturating_sub(1)..=own.len()).any(|end| files.iter().all(|file| is_in_folder(file, &own[..end])))
 }
 
 /// Finds every import cycle that is too large or spans several folders.
@@ -248,14 +250,14 @@ fn import_cycles(files: &[File<'_>], imports: &[BTreeMap<usize, usize>]) -> Vec<
     let reached: Vec<BTreeSet<usize>> = (0..files.len()).map(|file| reach(file, imports)).collect();
     let mut found = Vec::new();
     for (first, others) in reached.iter().enumerate() {
-        let circle: Vec<usize> = others.iter().copied().filter(|other| reached[*other].contains(&first)).collect();
+        let cycle: Vec<usize> = others.iter().copied().filter(|other| reached[*other].contains(&first)).collect();
         // Report each cycle once, for its first file.
-        if circle.first() != Some(&first) {
+        if cycle.first() != Some(&first) {
             continue;
         }
-        let members: Vec<&File<'_>> = circle.iter().map(|file| &files[*file]).collect();
+        let members: Vec<&File<'_>> = cycle.iter().map(|file| &files[*file]).collect();
         let names: Vec<&str> = members.iter().map(|file| file.source.path.as_str()).collect();
-        let (why, what) = if members.len() > CIRCLE_FILES_MAX {
+        let (why, what) = if members.len() > CYCLE_FILES_MAX {
             ("nobody can read one without all others", format!("a circle of {} files", members.len()))
         } else if in_one_folder(&members) {
             continue;

@@ -435,7 +435,7 @@ pub(crate) const DECISIONS: (&str, &str) = ("postroad_cluster", "cluster/src/");
 pub(crate) const REGISTERED: &[&str] = &["PAGE", "ROUTES"];
 
 /// The maximum number of files in an import cycle, excluding tests.
-pub(crate) const CIRCLE_FILES_MAX: usize = 5;
+pub(crate) const CYCLE_FILES_MAX: usize = 5;
 
 /// The maximum number of fields in a struct whose name ends in `Context`. Its receiver can access all of them.
 pub(crate) const CONTEXT_FIELDS_MAX: usize = 17;
@@ -474,30 +474,90 @@ const BEHAVIORS: &[&str] = &["cluster/core/src/", "cluster/src/"];
 const NOWHERE: &[&str] = &[];
 /// quinn's runtime trait refers to a socket type that is never created.
 const QUINN: &[&str] = &["cluster/transport/src/runtime.rs"];
-const ONE_SEED: &str = "one seed would no longer be one world";
+const BREAKS_DETERMINISM: &str = "one seed would no longer be one world";
 const CLOCK: &str = "take `now` as an argument, or the clock port";
 
 /// Banned words.
 pub(crate) const BANS: &[Ban] = &[
-    Ban { word: "tokio::fs", within: SIMULATED, except: NOWHERE, why: ONE_SEED, instead: "use the disk port" },
-    Ban { word: "std::fs", within: SIMULATED, except: &["simulations/"], why: ONE_SEED, instead: "use the disk port" },
-    Ban { word: "tokio::net", within: SIMULATED, except: NOWHERE, why: ONE_SEED, instead: "use the network port" },
-    Ban { word: "net::TcpStream", within: SIMULATED, except: NOWHERE, why: ONE_SEED, instead: "use the network port" },
-    Ban { word: "net::UdpSocket", within: SIMULATED, except: QUINN, why: ONE_SEED, instead: "use the network port" },
-    Ban { word: "tokio::signal", within: SIMULATED, except: NOWHERE, why: ONE_SEED, instead: "handle signals in src" },
-    Ban { word: "task::spawn_blocking", within: SIMULATED, except: NOWHERE, why: ONE_SEED, instead: "call it inline" },
-    Ban { word: "task::block_in_place", within: SIMULATED, except: NOWHERE, why: ONE_SEED, instead: "call it inline" },
-    Ban { word: "SystemTime::now", within: SIMULATED, except: NOWHERE, why: ONE_SEED, instead: CLOCK },
+    Ban {
+        word: "tokio::fs",
+        within: SIMULATED,
+        except: NOWHERE,
+        why: BREAKS_DETERMINISM,
+        instead: "use the disk port",
+    },
+    Ban {
+        word: "std::fs",
+        within: SIMULATED,
+        except: &["simulations/"],
+        why: BREAKS_DETERMINISM,
+        instead: "use the disk port",
+    },
+    Ban {
+        word: "tokio::net",
+        within: SIMULATED,
+        except: NOWHERE,
+        why: BREAKS_DETERMINISM,
+        instead: "use the network port",
+    },
+    Ban {
+        word: "net::TcpStream",
+        within: SIMULATED,
+        except: NOWHERE,
+        why: BREAKS_DETERMINISM,
+        instead: "use the network port",
+    },
+    Ban {
+        word: "net::UdpSocket",
+        within: SIMULATED,
+        except: QUINN,
+        why: BREAKS_DETERMINISM,
+        instead: "use the network port",
+    },
+    Ban {
+        word: "tokio::signal",
+        within: SIMULATED,
+        except: NOWHERE,
+        why: BREAKS_DETERMINISM,
+        instead: "handle signals in src",
+    },
+    Ban {
+        word: "task::spawn_blocking",
+        within: SIMULATED,
+        except: NOWHERE,
+        why: BREAKS_DETERMINISM,
+        instead: "call it inline",
+    },
+    Ban {
+        word: "task::block_in_place",
+        within: SIMULATED,
+        except: NOWHERE,
+        why: BREAKS_DETERMINISM,
+        instead: "call it inline",
+    },
+    Ban { word: "SystemTime::now", within: SIMULATED, except: NOWHERE, why: BREAKS_DETERMINISM, instead: CLOCK },
     Ban {
         word: "std::time::Instant::now",
         within: SIMULATED,
         // Measuring the ratio of virtual to real time does not affect the simulation.
         except: &["simulations/src/run.rs"],
-        why: ONE_SEED,
+        why: BREAKS_DETERMINISM,
         instead: CLOCK,
     },
-    Ban { word: "rand::rng", within: SIMULATED, except: NOWHERE, why: ONE_SEED, instead: "use the entropy port" },
-    Ban { word: "rand::random", within: SIMULATED, except: NOWHERE, why: ONE_SEED, instead: "use the entropy port" },
+    Ban {
+        word: "rand::rng",
+        within: SIMULATED,
+        except: NOWHERE,
+        why: BREAKS_DETERMINISM,
+        instead: "use the entropy port",
+    },
+    Ban {
+        word: "rand::random",
+        within: SIMULATED,
+        except: NOWHERE,
+        why: BREAKS_DETERMINISM,
+        instead: "use the entropy port",
+    },
     Ban {
         word: "sync::watch",
         within: SIMULATED,

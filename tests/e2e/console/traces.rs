@@ -37,11 +37,12 @@ pub(super) fn followed(fleet: &DemoFleet, console: &str) -> String {
     eventually("the trace reaches the link's listener", || {
         page = json(console, &format!("/trace/{trace}"));
         let steps = steps(&page);
-        let came = wanted.iter().all(|(node, place, kind)| {
+        let all_arrived = wanted.iter().all(|(node, place, kind)| {
             steps.iter().any(|(of, at, what)| (of.as_str(), at.as_str(), what.as_str()) == (*node, *place, *kind))
         });
         // Each control node eventually applies the change.
-        came && steps.iter().filter(|(_, _, what)| what.contains("apply link_add")).count() == 3
+        all_arrived
+            && steps.iter().filter(|(_, _, what)| what.contains("apply link_add")).count() == 3
             && page["data"]["silent"] == Value::Array(Vec::new())
     });
     let steps = page["data"]["steps"].as_array().unwrap();

@@ -32,7 +32,7 @@ impl SingleNode {
         let relay = format!("127.0.0.1:{}", ports[0]);
         let authority = single.path("authority");
         let passphrase = single.path("passphrase");
-        let founded = single.run(
+        let initialized = single.run(
             &relay,
             &[
                 "init",
@@ -47,7 +47,7 @@ impl SingleNode {
                 &passphrase,
             ],
         );
-        assert!(founded["error"].is_null(), "{founded}");
+        assert!(initialized["error"].is_null(), "{initialized}");
         single
     }
 

@@ -276,15 +276,15 @@ async fn a_move_fails_if_something_still_writes() {
 #[tokio::test]
 async fn modified_copy_is_never_taken_over_and_is_repaired() {
     let mut env = CopierEnv::new(&[("data/directory/file", b"1"), ("data/large", &noise(1, 5))]).await;
-    let spoils: [fn(&Host); 4] = [
+    let corruptions: [fn(&Host); 4] = [
         |host| host.write("data/directory/file", "2"),
         |host| host.write("data/stray/file", ""),
         |host| fs::remove_dir_all(host.path("data/directory")).unwrap(),
         |host| fs::remove_dir_all(host.path("data")).unwrap(),
     ];
     let mut copy = env.copy().await;
-    for spoil in spoils {
-        spoil(&env.standby);
+    for corrupt in corruptions {
+        corrupt(&env.standby);
         let taken = env.standby.site.take_over(&env.standby.files, copy.generation, 2).await;
         assert!(matches!(taken, Err(Error::Lost(_))), "{taken:?}");
         assert_eq!(env.standby.stand_by(1).await.unwrap().copy, None);
@@ -301,12 +301,12 @@ async fn thorough_copy_finds_changes_with_unchanged_timestamps_on_either_host() 
     env.copy().await;
     let thorough = |env: &CopierEnv| Sending { is_thorough: true, ..env.sending() };
     assert_eq!(env.copy_as(thorough(&env)).await.differences, 0);
-    env.standby.watched.is_rotten.store(true, Relaxed);
+    env.standby.watched.corrupts_reads.store(true, Relaxed);
     let copy = env.copy_as(thorough(&env)).await;
     assert_eq!((copy.differences, copy.sent / BLOCK), (1, 1));
-    env.standby.watched.is_rotten.store(false, Relaxed);
+    env.standby.watched.corrupts_reads.store(false, Relaxed);
     assert_eq!(env.copy().await.differences, 1, "the count should not change until the next thorough copy");
-    env.owner.watched.is_rotten.store(true, Relaxed);
+    env.owner.watched.corrupts_reads.store(true, Relaxed);
     let copy = env.try_copy(thorough(&env)).await.1.unwrap().copy.unwrap();
     assert_eq!((copy.differences, copy.sent / BLOCK), (1, 1));
 }
@@ -315,7 +315,7 @@ async fn thorough_copy_finds_changes_with_unchanged_timestamps_on_either_host() 
 async fn corrupt_block_on_standby_is_not_reused_for_another_file() {
     let mut env = CopierEnv::new(&[("data/file", &noise(1, 3))]).await;
     env.copy().await;
-    env.standby.watched.is_rotten.store(true, Relaxed);
+    env.standby.watched.corrupts_reads.store(true, Relaxed);
     fs::rename(env.owner.path("data/file"), env.owner.path("data/renamed")).unwrap();
     // A file that is only renamed is not read.
     overwrite(&env.owner.path("data/renamed"), 3 * BLOCK, b"more");

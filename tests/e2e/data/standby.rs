@@ -19,8 +19,8 @@ const IDLE: &str = "#!/bin/sh\nwhile :; do sleep 1; done\n";
 fn add_app(fleet: &DataHosts) {
     let run = fleet.program("app", IDLE);
     let flags = format!("--data-in {DATA} --on fra-1 --on par-1 --failover fast --copy-every 2 --max-pause 20");
-    let price = ["can reach 2 of the relays ", "If 2 of them are down, it stops even if the owner is healthy"];
-    prints(fleet.hosts(), &format!("workload add app --run {run} {flags}"), &price);
+    let tradeoff = ["can reach 2 of the relays ", "If 2 of them are down, it stops even if the owner is healthy"];
+    prints(fleet.hosts(), &format!("workload add app --run {run} {flags}"), &tradeoff);
     fleet.hosts().until(0, "workload data app", |data| data["copy"].is_object());
 }
 

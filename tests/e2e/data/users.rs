@@ -105,8 +105,8 @@ fn standby_rejects_changes_it_cannot_apply_but_accepts_empty_lost_and_found() {
     fs::create_dir(&outside).unwrap();
     set_mode(&outside, 0o700);
     fs::rename(&outside, data.join("lost+found")).unwrap();
-    let is_roots = || fs::metadata(fleet.data(PAR).join("lost+found")).is_ok_and(|found| found.uid() == 0);
-    fleet.env.eventually("lost+found is copied", is_roots);
+    let is_owned_by_root = || fs::metadata(fleet.data(PAR).join("lost+found")).is_ok_and(|found| found.uid() == 0);
+    fleet.env.eventually("lost+found is copied", is_owned_by_root);
 
     fs::hard_link(data.join("old/file"), data.join("second")).unwrap();
     await_data_problem(&fleet, &["second", "workload.users"]);

@@ -11,7 +11,7 @@ use std::{
 use postroad_test_support::hosts::PATIENCE;
 use socket2::SockRef;
 
-use super::{NamedPath, ReadResult, compare_ways, connect, content, read};
+use super::{NamedPath, ReadResult, compare_paths, connect, content, read};
 
 const MESSAGE_BYTES: usize = 1_000;
 
@@ -83,7 +83,7 @@ fn play((_, act, (length, _)): Case, [sender, mut reader]: [TcpStream; 2]) -> Re
 
 #[test]
 fn in_band_data_arrives_regardless_of_sender_socket_calls() {
-    compare_ways(|ways, _| {
+    compare_paths(|ways, _| {
         thread::scope(|scope| {
             let mut playing = Vec::new();
             for (way, address, accept) in ways {
@@ -118,7 +118,7 @@ fn count_arrivals((_, address, accept): NamedPath<'_>) -> usize {
 
 #[test]
 fn delivers_data_from_client_that_resets_immediately() {
-    compare_ways(|ways, _| {
+    compare_paths(|ways, _| {
         let mut wrong = Vec::new();
         for way in ways {
             let count = count_arrivals(way);

@@ -167,7 +167,7 @@ fn control_node_cannot_make_node_run_unverified_binary() {
     let node = Node::new();
     let stranger = Key::generate(node.data());
     let ran = node.data().join("ran");
-    let telling = format!(": >{}; echo postroad 0.4.0", ran.display());
+    let marker_script = format!(": >{}; echo postroad 0.4.0", ran.display());
     let refused = |archive: Archive, expected| {
         node.refused(node.store.prepare(archive.clone()), expected);
         node.refused(node.store.install(archive.id, attempt(1)), code::RELEASE_UNAVAILABLE);
@@ -178,23 +178,23 @@ fn control_node_cannot_make_node_run_unverified_binary() {
         Archive { description: Description { version, architecture, ..archive.description.clone() }, ..archive.clone() }
     };
 
-    let foreign = node.receive_script("0.4.0", ARCH, &telling, &stranger);
+    let foreign = node.receive_script("0.4.0", ARCH, &marker_script, &stranger);
     refused(foreign.clone(), code::RELEASE_KEY_UNKNOWN);
     let foreign = Archive { key: node.key.id.clone(), ..foreign };
     refused(foreign.clone(), code::RELEASE_SIGNATURE_INVALID);
     refused(Archive { signature: node.release("0.4.0").signature, ..foreign }, code::RELEASE_SIGNATURE_INVALID);
 
-    let old = node.receive_script("0.2.9", ARCH, &telling, &node.key);
+    let old = node.receive_script("0.2.9", ARCH, &marker_script, &node.key);
     refused(old.clone(), code::RELEASE_OLDER);
     refused(claim(&old, "0.4.0"), code::RELEASE_DAMAGED);
-    let other = node.receive_script("0.4.0", "pdp11", &telling, &node.key);
+    let other = node.receive_script("0.4.0", "pdp11", &marker_script, &node.key);
     node.wait(node.store.verify(other.clone())).expect("a control node should accept archives for all architectures");
     refused(other.clone(), code::RELEASE_ARCHITECTURE);
     refused(claim(&other, "0.4.0"), code::RELEASE_DAMAGED);
     node.refused(node.store.go_back(attempt(1)), code::RELEASE_NO_PREVIOUS);
     assert_eq!((ran.exists(), node.programs(), node.store.installation()), (false, 0, Installation::default()));
 
-    node.wait(node.store.prepare(node.receive_script("0.4.0", ARCH, &telling, &node.key))).unwrap();
+    node.wait(node.store.prepare(node.receive_script("0.4.0", ARCH, &marker_script, &node.key))).unwrap();
     assert!(ran.exists(), "a valid archive should be run, or this test proves nothing");
 }
 

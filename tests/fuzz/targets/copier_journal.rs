@@ -6,7 +6,7 @@ use postroad_copier::with_prefix;
 use super::{
     host::{OWN, SimDataHost, block_on, file_tree},
     mutation::edited,
-    story::{Call, RECORDING, converse},
+    story::{Call, RECORDING, run_exchange},
 };
 
 /// What is corrupted. Each higher number selects a journal message, which gets a valid hash after it is mutated.
@@ -71,7 +71,7 @@ pub fn run(data: &[u8]) {
     }
     assert!(is_generation || after == before, "the journal was partly applied: {after:?}");
     if !has_copy.expect("corruption should not prevent a standby from starting") {
-        block_on(converse(&SimDataHost::new(story.owner.clone()), Call::Send, &standby));
+        block_on(run_exchange(&SimDataHost::new(story.owner.clone()), Call::Send, &standby));
         assert_eq!(file_tree(&standby.disk()), story.generations[1], "the next copy should repair the files");
     }
 }

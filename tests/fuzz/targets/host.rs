@@ -17,7 +17,7 @@ use tokio::{runtime::Builder, time::timeout};
 
 use super::{
     content::Content,
-    disk::{Details, Disk, LEAVES_ROOT},
+    disk::{Details, Disk, ESCAPES_ROOT},
     files::SimFiles,
     packet::FrozenClock,
 };
@@ -106,7 +106,7 @@ impl SimDataHost {
         if let Err(error) = &result {
             assert_ne!(
                 error.to_string(),
-                LEAVES_ROOT,
+                ESCAPES_ROOT,
                 "the copier should have rejected this path before it reached the port"
             );
             *has_refused_path |= error.kind() == io::ErrorKind::NotADirectory;
@@ -124,7 +124,7 @@ impl SimDataHost {
         self.lock().has_written_data = true;
     }
 
-    pub(crate) fn note_harm(&self, check: &str, what: &str) {
+    pub(crate) fn record_violation(&self, check: &str, what: &str) {
         panic!("{check}: the copier has {what}: {self:?}");
     }
 }

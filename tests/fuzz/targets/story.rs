@@ -91,7 +91,7 @@ async fn tap(mut from: ReadHalf<DuplexStream>, mut to: WriteHalf<DuplexStream>) 
 }
 
 /// Makes an owner call its standby. Both sides must succeed.
-pub(crate) async fn converse(owner: &SimDataHost, call: Call, standby: &SimDataHost) -> [RecordedSide; 2] {
+pub(crate) async fn run_exchange(owner: &SimDataHost, call: Call, standby: &SimDataHost) -> [RecordedSide; 2] {
     let owners_disk = owner.disk();
     let standbys_disk = standby.disk();
     let (mut near, near_tap) = duplex(STREAM_BYTES);
@@ -146,16 +146,16 @@ async fn record_exchanges() -> Recording {
     owner.call(add_files).expect("the names should be unused");
     owner.site().found(&owner.files(), WORKLOAD, TERM).await.expect("the root should exist");
 
-    let mut sides = Vec::from(converse(&owner, Call::Send, &standby).await);
+    let mut sides = Vec::from(run_exchange(&owner, Call::Send, &standby).await);
     let first = file_tree(&owner.disk());
     owner.call(change_files).expect("the files should exist");
     // The restore gets a copy of the owner's disk, so that the changes are left for the later copy.
     let restored = SimDataHost::new(owner.disk());
-    sides.extend(converse(&restored, Call::Restore, &standby).await);
+    sides.extend(run_exchange(&restored, Call::Restore, &standby).await);
     assert_eq!(file_tree(&restored.disk()), first);
 
     standby.lock().moments = Some(Vec::new());
-    sides.extend(converse(&owner, Call::Send, &standby).await);
+    sides.extend(run_exchange(&owner, Call::Send, &standby).await);
     let moments = standby.lock().moments.take().expect("recording was enabled above");
     Recording { sides, generations: [first, file_tree(&owner.disk())], moments, owner: owner.disk() }
 }

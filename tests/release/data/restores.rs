@@ -108,7 +108,7 @@ impl Owner {
         let last = self.first_bytes("29");
         let starts = self.starts().len();
         let _ = fs::remove_file(self.note("stopping"));
-        let has_come = || match step {
+        let is_reached = || match step {
             Step::Opening => self.env.hosts.cli(0, "workload show app").json["data"]["status"]["restore"].is_object(),
             Step::Copying => self.vault_bytes() > 0,
             Step::Fetching => self.vault_bytes() > BEYOND_PRESENT_BYTES,
@@ -119,7 +119,7 @@ impl Owner {
         };
         let begun = begin();
         let began = Instant::now();
-        while !has_come() {
+        while !is_reached() {
             assert!(began.elapsed() < 2 * PATIENCE, "timed out waiting for {step:?}\n{}", self.env.logs());
             sleep(Duration::from_millis(1));
         }

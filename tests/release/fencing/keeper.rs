@@ -79,10 +79,10 @@ fn a_stop_closes_the_gate_and_then_signals_and_kills(env: &EngineEnv) {
     let never_held = node.launch(Some(&keeper), STUBBORN);
     // 37 is SIGRTMIN+3. The secret is read after the keeper has blocked further starts, by a user who does not own it.
     let last_words = "su nobody -c \"cat /run/postroad/secrets/key\" >/shared/last; exit";
-    let polite = node.launch(Some(&keeper), &format!("trap '{last_words}' 37; echo yes >/shared/ready; {IDLE}"));
-    let polite = FirstProcess { stop_signal: Some("SIGRTMIN+3".to_owned()), ..polite };
+    let graceful = node.launch(Some(&keeper), &format!("trap '{last_words}' 37; echo yes >/shared/ready; {IDLE}"));
+    let graceful = FirstProcess { stop_signal: Some("SIGRTMIN+3".to_owned()), ..graceful };
     for _ in 0..2 {
-        node.wait(keeper.hold(polite.clone())).unwrap();
+        node.wait(keeper.hold(graceful.clone())).unwrap();
     }
     let outsider = node.launch(None, IDLE);
     assert!(node.wait(keeper.hold(outsider.clone())).unwrap_err().contains("outside the replica's v2 cgroup"));
@@ -93,7 +93,7 @@ fn a_stop_closes_the_gate_and_then_signals_and_kills(env: &EngineEnv) {
     node.engine.hang();
     keeper.order(Order::StopTimeout(PATIENCE * 10));
     keeper.order(Order::Stop);
-    env.eventually("the cooperative container has exited", || !is_alive(polite.pid));
+    env.eventually("the cooperative container has exited", || !is_alive(graceful.pid));
     assert_eq!((node.shared("last").as_str(), is_open(), is_alive(stubborn.pid)), ("sesame", false, true));
     keeper.order(Order::Kill);
     assert!(node.ended(&keeper).kill.is_some());

@@ -138,15 +138,15 @@ fn a_real_site_is_adopted_updated_rolled_back_and_rebooted_without_losing_a_writ
             }
         });
     });
-    let goes_on = |env: &EngineEnv| {
+    let assert_progress = |env: &EngineEnv| {
         let before = writes.lock().unwrap().acknowledged.len();
         env.eventually("writes succeed", || writes.lock().unwrap().acknowledged.len() > before + 5);
     };
     let cli = |env: &EngineEnv, line: &str| env.hosts.cli(0, line);
-    goes_on(&env);
+    assert_progress(&env);
     cli(&env, "workload adopt shop --service web --port 80 --prove-after 3 --yes").done();
     cli(&env, "node reload").done();
-    goes_on(&env);
+    assert_progress(&env);
     assert_eq!(writes.lock().unwrap().failed, 0, "a request failed during the adoption or the reload");
 
     let deploy =
@@ -159,13 +159,13 @@ fn a_real_site_is_adopted_updated_rolled_back_and_rebooted_without_losing_a_writ
     cli(&env, "workload rollback shop 1").done();
     serves(&env, "1");
     cli(&env, "node reload").done();
-    goes_on(&env);
+    assert_progress(&env);
     assert_eq!(process(&env), postgres);
 
     let host_name = |env: &EngineEnv| cli(env, "workload exec shop --service db -- uname -n").done()["stdout"].clone();
     let before = host_name(&env);
     env.reboot(0);
-    goes_on(&env);
+    assert_progress(&env);
     env.hosts.until(0, "workload show shop", |shown| shown["status"]["state"] == "running");
     assert_eq!(
         host_name(&env),
@@ -173,7 +173,7 @@ fn a_real_site_is_adopted_updated_rolled_back_and_rebooted_without_losing_a_writ
         "the host name should not change, because some programs use it to find their data"
     );
     cli(&env, "workload disable shop --on ams-1 --yes").done();
-    goes_on(&env);
+    assert_progress(&env);
     is_over.store(true, Ordering::Relaxed);
     writer.join().unwrap();
     let stored = env.hosts.networks().on(0, || get(PORT, "/read")).unwrap();

@@ -26,7 +26,7 @@ fn next_step(screen: &str, cut_at: &BTreeSet<String>) -> Option<String> {
 
 /// Runs the command repeatedly, interrupting it each time at the first step on a server that was not interrupted
 /// before.
-fn goes_on_after(cut: impl Fn(&Datacenter, &mut Terminal)) {
+fn assert_resumes_after(cut: impl Fn(&Datacenter, &mut Terminal)) {
     let Some(datacenter) = Datacenter::start(3) else { return };
     let mut cut_at = BTreeSet::new();
     let mut failed = 0;
@@ -64,12 +64,12 @@ fn goes_on_after(cut: impl Fn(&Datacenter, &mut Terminal)) {
 
 #[test]
 fn setup_resumes_after_ctrl_c_in_each_step() {
-    goes_on_after(|_, terminal| terminal.press("\x03"));
+    assert_resumes_after(|_, terminal| terminal.press("\x03"));
 }
 
 #[test]
 fn setup_resumes_after_lost_connection_in_each_step() {
     // These processes hold SSH's shared connections. The laptop sees only its own processes, and there may be none.
     let cut = "kill -KILL $(ps -C ssh -o pid=,args= | awk '$NF == \"[mux]\" { print $1 }')";
-    goes_on_after(|datacenter, _| drop(datacenter.attempt(LAPTOP, cut)));
+    assert_resumes_after(|datacenter, _| drop(datacenter.attempt(LAPTOP, cut)));
 }

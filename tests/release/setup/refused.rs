@@ -16,7 +16,7 @@ struct Case {
     mentions: &'static str,
 }
 
-const FIT: Case = Case { fault: "", fix: "", user: "root", code: "", mentions: "" };
+const NO_FAULT: Case = Case { fault: "", fix: "", user: "root", code: "", mentions: "" };
 
 const CASES: [Case; 6] = [
     Case {
@@ -26,23 +26,23 @@ const CASES: [Case; 6] = [
         fix: "rm -r /etc/systemd/system/ssh.service.d; systemctl daemon-reload; systemctl restart ssh",
         code: "HOST_UNFIT",
         mentions: std::env::consts::ARCH,
-        ..FIT
+        ..NO_FAULT
     },
     Case {
         fault: "mv /usr/bin/getconf /srv; printf '#!/bin/sh\\necho glibc 2.17\\n' >/usr/bin/getconf; chmod +x /usr/bin/getconf",
         fix: "mv /srv/getconf /usr/bin",
         code: "HOST_UNFIT",
         mentions: "2.17",
-        ..FIT
+        ..NO_FAULT
     },
     Case {
         fault: "systemd-run --unit other busybox httpd -f -p 9443; until ss -ltn | grep -q :9443; do sleep 0.1; done",
         fix: "systemctl stop other",
         code: "HOST_PORT_BUSY",
         mentions: "9443",
-        ..FIT
+        ..NO_FAULT
     },
-    Case { user: "careful", code: "HOST_NEEDS_ROOT", mentions: "no terminal", ..FIT },
+    Case { user: "careful", code: "HOST_NEEDS_ROOT", mentions: "no terminal", ..NO_FAULT },
     Case {
         fault: "mv /usr/bin/sudo /srv",
         fix: "mv /srv/sudo /usr/bin",
@@ -50,7 +50,7 @@ const CASES: [Case; 6] = [
         code: "HOST_NEEDS_ROOT",
         mentions: "sudo",
     },
-    Case { user: "guest", code: "HOST_NEEDS_ROOT", mentions: "sudo", ..FIT },
+    Case { user: "guest", code: "HOST_NEEDS_ROOT", mentions: "sudo", ..NO_FAULT },
 ];
 
 #[track_caller]

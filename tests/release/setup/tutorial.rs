@@ -31,7 +31,7 @@ fn shows(output: &str, shown: &str) -> bool {
 
 /// Runs the commands. Like a reader, it repeats a read-only command until the output matches the page.
 fn follow(datacenter: &Datacenter, commands: &str, shown: &str) {
-    let only_looks = commands.starts_with("curl ") || commands == "postroad status";
+    let is_read_only = commands.starts_with("curl ") || commands == "postroad status";
     let began = Instant::now();
     loop {
         let ended = datacenter.terminal(&format!("cd shop\n{commands}")).finish();
@@ -41,7 +41,7 @@ fn follow(datacenter: &Datacenter, commands: &str, shown: &str) {
             return println!("$ {commands}\n{}", ended.output);
         }
         assert!(
-            only_looks && began.elapsed() < Duration::from_mins(3),
+            is_read_only && began.elapsed() < Duration::from_mins(3),
             "{commands}: exit {:?}\n--- the page shows\n{shown}\n--- the output is\n{}\n{}",
             ended.exit,
             ended.output,

@@ -122,7 +122,7 @@ pub fn web_server(posts: Log) -> TcpListener {
 }
 
 /// Passes two listeners to every process that connects to `socket`, until the test process exits.
-pub(crate) fn lend(socket: &Path, listeners: [TcpListener; 2]) {
+pub(crate) fn share_listeners(socket: &Path, listeners: [TcpListener; 2]) {
     let lender = UnixListener::bind(socket).unwrap();
     thread::spawn(move || {
         let files = listeners.each_ref().map(TcpListener::as_fd);

@@ -139,7 +139,7 @@ impl Access {
             (truth.is_registry_down, truth.withdrawn.contains(&digest))
         };
         let mut is_there = !is_down && !is_withdrawn;
-        let mut may_come = is_down;
+        let mut may_appear = is_down;
         for (source, _) in peers.sources() {
             if !is_there {
                 let pending_request = async {
@@ -150,10 +150,10 @@ impl Access {
                 };
                 let answer = timeout(CALL_TIMEOUT, pending_request).await.ok().and_then(Result::ok);
                 is_there = answer == Some(1);
-                may_come = may_come || answer.is_none();
+                may_appear = may_appear || answer.is_none();
             }
         }
-        match (is_there, may_come) {
+        match (is_there, may_appear) {
             (true, _) => {
                 let host = self.host;
                 self.engines.change(|truth| _ = truth.machine(host).images.entry(digest).or_default());
@@ -315,7 +315,7 @@ impl Engine for Access {
         self.on_machine(Request::Change, move |machine| {
             let runs =
                 machine.containers.values().any(|container| container.is_listed_as(&replica) && container.runs());
-            if machine.has_escapes && runs {
+            if machine.containers_escape && runs {
                 return Err(EngineError::unavailable("the container cannot be killed"));
             }
             machine.containers.retain(|_, container| !container.is_listed_as(&replica));

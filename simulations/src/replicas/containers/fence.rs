@@ -80,8 +80,8 @@ impl Machine {
     pub(super) fn lease_end(&self, container: &SimContainer) -> MonotonicTime {
         let live = self.keepers.iter().filter(|(_, keeper)| keeper.end.is_none());
         let own = live.filter(|(replica, keeper)| container.is_of(replica) || keeper.held.contains(&container.seen.id));
-        let unkept = if container.is_leased { MonotonicTime::ZERO } else { MonotonicTime::NEVER };
-        own.map(|(_, keeper)| keeper.lease_ends).max().unwrap_or(unkept)
+        let end_without_keeper = if container.is_leased { MonotonicTime::ZERO } else { MonotonicTime::NEVER };
+        own.map(|(_, keeper)| keeper.lease_ends).max().unwrap_or(end_without_keeper)
     }
 
     fn project(&self, replica: &ReplicaId) -> Option<HeldProject> {

@@ -13,7 +13,7 @@ use crate::{
     network::Host,
     replicas::{
         SimProgram,
-        one_off::{Awaited, course, started},
+        one_off::{Awaited, duration_and_status, started},
     },
 };
 
@@ -42,7 +42,7 @@ pub(super) fn start(
     });
     engines.begin(truth, host, &id);
 
-    let (takes, status) = course(&request.words);
+    let (takes, status) = duration_and_status(&request.words);
     let own = engines.clone();
     let container = id.clone();
     tokio::spawn(async move {

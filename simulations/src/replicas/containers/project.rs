@@ -83,9 +83,9 @@ impl ProjectEngine for Access {
                 return Err(missing("image"));
             }
             let listed = if site.is_lasting { ReplicaId::lasting(workload.clone()) } else { replica };
-            let lacking =
+            let missing_containers =
                 part.numbers.iter().flat_map(|(service, numbers)| numbers.iter().map(move |number| (service, *number)));
-            for (service, number) in lacking {
+            for (service, number) in missing_containers {
                 let wanted = settings(&plan, service);
                 let is_own = |other: &SimContainer| {
                     let seen = &other.seen;

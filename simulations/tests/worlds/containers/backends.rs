@@ -171,8 +171,8 @@ fn service_stays_reachable_during_main_service_replacement_and_after_reload() {
 fn revision_is_not_proven_until_its_new_services_listen() {
     run(|| async {
         let world = project(92, 1).await;
-        let deaf = format!("{ADDRESSES}#port={}", PORT + 1);
-        edit(&world, |spec| _ = spec.consumers.insert(world.hosts[EDGE].id.unwrap(), deaf)).await;
+        let wrong_port = format!("{ADDRESSES}#port={}", PORT + 1);
+        edit(&world, |spec| _ = spec.consumers.insert(world.hosts[EDGE].id.unwrap(), wrong_port)).await;
         update(&world, "web").await;
         settles(&world, RolloutState::Done, 2).await;
         update(&world, "worker").await;

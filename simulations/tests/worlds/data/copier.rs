@@ -258,17 +258,17 @@ impl Pair {
         };
         let receives = async {
             let files = standby.port.files();
-            let has_lived = tokio::select! {
+            let has_survived = tokio::select! {
                 biased;
                 () = ends(Side::Standby) => false,
                 _ = standby.site.receive(&files, &mut far, PLATFORM) => true,
             };
-            (has_lived, matches!(copy_fault, CopyFault::Silence(_)).then_some(far))
+            (has_survived, matches!(copy_fault, CopyFault::Silence(_)).then_some(far))
         };
         let both = timeout(seconds(600), async { tokio::join!(biased; sends, receives) });
-        let (sent, (has_lived, _)) = both.await.expect("a copy ends");
+        let (sent, (has_survived, _)) = both.await.expect("a copy ends");
         let CopyFault::PowerCut(side, _) = copy_fault else { return (sent, false) };
-        let was_cut = sent.is_none() || !has_lived;
+        let was_cut = sent.is_none() || !has_survived;
         if !was_cut {
             data.cut_power(host(self.index(side)));
         }
@@ -292,7 +292,7 @@ impl Pair {
         data.thaw_early(if copy_fault == CopyFault::EarlyThaws { 0.7 } else { 0.0 });
         let ending = if is_move { Ending::Move { id: self.term, stopped } } else { Ending::Freeze };
         let (sent, was_cut) = self.transfer(ending, copy_fault).await;
-        let has_struck = was_cut || data.has_failed(host(self.standby.index));
+        let fault_fired = was_cut || data.has_failed(host(self.standby.index));
         data.mend(host(self.standby.index));
         (0..2).for_each(|index| data.leave_free(host(index), None));
         if let (CopyFault::None, Some(Err(error))) = (copy_fault, &sent) {
@@ -322,7 +322,7 @@ impl Pair {
         if let Some(loss) = data.starts(0).into_iter().find_map(|start| start.loss) {
             return Err(("data-start", loss));
         }
-        data.take_findings().into_iter().next().map_or(Ok(has_struck), Err)
+        data.take_findings().into_iter().next().map_or(Ok(fault_fired), Err)
     }
 
     async fn change_owner(&mut self, moved: Generation, was_owner_cut: bool) -> Result<(), Finding> {

@@ -54,14 +54,14 @@ impl Shop {
     }
 
     async fn reach(&mut self, moment: FaultPoint) {
-        let has_come = |shop: &Self| match moment {
+        let is_reached = |shop: &Self| match moment {
             FaultPoint::Ordered => true,
             FaultPoint::Sending => shop.world.data.is_frozen(host(A)) || shop.step() != Some(ChangeStep::Copying),
             FaultPoint::Closed => shop.step() == Some(ChangeStep::Stopping),
             FaultPoint::Stopped => !shop.runs_on(A),
             FaultPoint::Committed => shop.ownership().owner == shop.id(B),
         };
-        self.catch(&format!("the move is {moment:?}"), 30, has_come).await;
+        self.catch(&format!("the move is {moment:?}"), 30, is_reached).await;
     }
 }
 

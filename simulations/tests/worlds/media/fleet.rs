@@ -51,7 +51,7 @@ pub(super) struct MediaFleet {
     /// Relays that are unreachable from a single host.
     pub(super) lost: BTreeSet<(usize, Name)>,
     /// A host whose disk is losing power. Its behavior from then on is ignored.
-    pub(super) powerless: Option<usize>,
+    pub(super) losing_power: Option<usize>,
     dead_since: BTreeMap<Name, Instant>,
     /// When each isolated host lost contact with all control nodes.
     isolated_since: BTreeMap<usize, Instant>,
@@ -88,8 +88,9 @@ impl MediaFleet {
         }
         let spec = |relay| RelaySpec { address: format!("{relay}.example:443"), ..RelaySpec::default() };
         table.relays = ["a", "b", "c", "d"].map(|relay| (name(relay), spec(relay))).into();
-        let (lost, powerless, dead_since, isolated_since, published, highest, placed) = Default::default();
-        let mut fleet = Self { world, table, lost, powerless, dead_since, isolated_since, published, highest, placed };
+        let (lost, losing_power, dead_since, isolated_since, published, highest, placed) = Default::default();
+        let mut fleet =
+            Self { world, table, lost, losing_power, dead_since, isolated_since, published, highest, placed };
         fleet.publish(0, fleet.table.clone());
         fleet.settle().await;
         fleet
@@ -168,7 +169,7 @@ impl MediaFleet {
     /// Reboots a host. Data that it has not synced is lost.
     pub(super) async fn reboot(&mut self, index: usize) {
         self.world.crash(index);
-        self.powerless = None;
+        self.losing_power = None;
         self.world.start(index).await.unwrap();
         self.step().await;
     }
@@ -207,8 +208,8 @@ impl MediaFleet {
                 self.published.entry(entry.version).or_insert_with(first);
             }
         }
-        let powerless = self.powerless;
-        self.balancers().filter(|index| Some(*index) != powerless).for_each(|index| self.check(index));
+        let losing_power = self.losing_power;
+        self.balancers().filter(|index| Some(*index) != losing_power).for_each(|index| self.check(index));
     }
 
     fn observe(&self, index: usize) {

@@ -225,8 +225,9 @@ fn update_fixes_crash_looping_strict_workload() {
         deploy(&world, &second(), command(10, 0)).await;
         expect(&world, "the update is done", 200, || versions(&world) == ["v2"]).await;
 
-        let hopeless = SimProgram::good("v1", Some(PORT)).with(Defect::Crash, Duration::ZERO);
-        let spec = WorkloadSpec { program: program(&hopeless), before_rollout: Vec::new(), ..record(&world).spec };
+        let always_crashing = SimProgram::good("v1", Some(PORT)).with(Defect::Crash, Duration::ZERO);
+        let spec =
+            WorkloadSpec { program: program(&always_crashing), before_rollout: Vec::new(), ..record(&world).spec };
         order(&world, ReplicaOrder::Stop).await;
         expect(&world, "the workload has stopped", 30, || record(&world).stopped.is_some()).await;
         change(&world, WorkloadAction::Remove { name: api(), is_vouched: false }).await;

@@ -27,7 +27,7 @@ use super::{
 };
 
 /// How long `pgbench` changes the data before the later backup, and again before the restore.
-const CHANGING: Duration = Duration::from_secs(30);
+const LOAD_DURATION: Duration = Duration::from_secs(30);
 
 /// How many parts of the default rotation are timed.
 const TIMED_PARTS: u32 = 5;
@@ -50,23 +50,23 @@ pub(super) fn run(report: &mut Report, divisor: usize) {
     let restic = format!("RESTIC_PASSWORD=alone restic --quiet --repo {}", hosts.path("alone").display());
     let back_up = || hosts.cli(0, "backups run app").done();
     let first = seconds(back_up);
-    let first_alone = seconds(|| pair.shell(STANDBY, &format!("{restic} init; {restic} backup {DATA}")));
-    sleep(CHANGING);
+    let first_restic = seconds(|| pair.shell(STANDBY, &format!("{restic} init; {restic} backup {DATA}")));
+    sleep(LOAD_DURATION);
     let later = seconds(back_up);
-    let later_alone = seconds(|| pair.shell(STANDBY, &format!("{restic} backup {DATA}")));
-    sleep(CHANGING);
+    let later_restic = seconds(|| pair.shell(STANDBY, &format!("{restic} backup {DATA}")));
+    sleep(LOAD_DURATION);
 
     let page = hosts.cli(0, "backups list").done();
     let id = &page["workloads"]["app"]["last"]["snapshot"].as_str().unwrap()[..8];
     // restic goes first, because Postroad's restore ends the load.
-    let restore_alone =
+    let restore_restic =
         seconds(|| pair.shell(OWNER, &format!("{restic} restore latest --target /srv/alone; sync -f /srv")));
     let restore = seconds(|| hosts.cli(0, &format!("workload restore app --at {id} --yes")).done());
 
     let rows = [
-        ("the first backup", first, first_alone),
-        ("a later backup", later, later_alone),
-        ("a restore", restore, restore_alone),
+        ("the first backup", first, first_restic),
+        ("a later backup", later, later_restic),
+        ("a restore", restore, restore_restic),
     ];
     let mut table = Table::new(["", "Postroad", "restic alone"]);
     for (what, own, alone) in rows {

@@ -18,7 +18,7 @@ use postroad_test_support::{
 };
 use serde_json::json;
 
-use super::{MB, OFTEN, OWNER, Pair, SETTINGS, number_after};
+use super::{COPY_INTERVAL_SECONDS, MB, OWNER, Pair, SETTINGS, number_after};
 
 const PROGRAMS: &str = "/usr/lib/postgresql/15/bin";
 const AS_USER: &str = "setpriv --reuid 65534 --regid 65534 --clear-groups";
@@ -90,7 +90,7 @@ fn load(pair: &Pair, seconds: usize, log: &str) -> Child {
 fn pauses(report: &mut Report, pair: &Pair, seconds: usize) {
     let mut clients = load(pair, seconds, "latencies");
     sleep(Duration::from_secs(3));
-    pair.cli(&format!("set app --copy-every {OFTEN} --detach"));
+    pair.cli(&format!("set app --copy-every {COPY_INTERVAL_SECONDS} --detach"));
     let mut pauses = Vec::new();
     // Ignore the copy that finishes after the load, because it may have paused an idle database.
     loop {
@@ -146,15 +146,15 @@ fn gap(report: &mut Report, pair: &Pair) {
     let mut command = engine.command("/usr/bin/python3");
     let mut probe = command.args(["-c", PROBE]).stdout(fs::File::create(&times).unwrap()).spawn().unwrap();
     let written = || -> Vec<f64> { fs::read_to_string(&times).unwrap().lines().flat_map(str::parse).collect() };
-    let goes_on = || {
+    let await_progress = || {
         let before = written().len();
         pair.fleet.env.eventually("writes succeed", || written().len() > before + 10);
     };
-    goes_on();
+    await_progress();
     let mut clients = load(pair, 3600, "unread");
     sleep(Duration::from_secs(5));
     pair.cli("move app par-1");
-    goes_on();
+    await_progress();
     for child in [&mut probe, &mut clients] {
         child.kill().unwrap();
         child.wait().unwrap();

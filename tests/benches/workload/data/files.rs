@@ -15,7 +15,7 @@ use postroad_test_support::{
 use rand::{Rng as _, RngExt as _, SeedableRng as _, rngs::StdRng};
 use serde_json::json;
 
-use super::{MB, OFTEN, OWNER, Pair, Rsync, SETTINGS, STANDBY};
+use super::{COPY_INTERVAL_SECONDS, MB, OWNER, Pair, Rsync, SETTINGS, STANDBY};
 
 /// Half of the 2 GB is in small files, and half in large ones.
 const SMALL: (usize, usize) = (49_980, 20_000);
@@ -131,7 +131,7 @@ pub(super) fn copies(report: &mut Report, divisor: usize, has_later: bool) {
     let before = pair.received();
     pair.rsync();
     let between = pair.received();
-    pair.copy_after(|| pair.cli(&format!("set app --copy-every {OFTEN} --detach")));
+    pair.copy_after(|| pair.cli(&format!("set app --copy-every {COPY_INTERVAL_SECONDS} --detach")));
     let by_rsync = (between - before) / MB;
     let by_postroad = (pair.received() - between) / MB;
     compare(&pair);

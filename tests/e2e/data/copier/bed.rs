@@ -56,7 +56,7 @@ pub(super) struct Watched {
     pub(super) free: AtomicU64,
     pub(super) copies_on_write: AtomicBool,
     /// Whether reads of the data return a wrong first byte, without any change to the stamps.
-    pub(super) is_rotten: AtomicBool,
+    pub(super) corrupts_reads: AtomicBool,
     /// Extra attributes that every file appears to have.
     pub(super) attributes: Mutex<Attributes>,
 }
@@ -102,7 +102,11 @@ impl Files for Watched {
     }
     fn open(&self, place: Place<'_>) -> io::Result<Box<dyn File>> {
         let file = self.before("open", place)?.open(place)?;
-        Ok(if self.is_rotten.load(Relaxed) && place.root != Root::Own { Box::new(CorruptingFile(file)) } else { file })
+        Ok(if self.corrupts_reads.load(Relaxed) && place.root != Root::Own {
+            Box::new(CorruptingFile(file))
+        } else {
+            file
+        })
     }
     fn open_to_write(&self, place: Place<'_>) -> io::Result<Box<dyn File>> {
         self.before("write", place)?.open_to_write(place)
@@ -218,7 +222,7 @@ fn watched(own: PathBuf, directory: &Path, roots: &[&str]) -> Arc<Watched> {
         ahead: 10.into(),
         free: 100_000_000.into(),
         copies_on_write: false.into(),
-        is_rotten: false.into(),
+        corrupts_reads: false.into(),
         attributes: Mutex::default(),
     })
 }

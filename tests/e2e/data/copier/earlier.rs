@@ -112,7 +112,7 @@ fn change_odd_entries(owner: &Host) {
 
 /// Returns an environment whose standby keeps an earlier copy of unusual entries, and that copy's restore point and
 /// contents.
-async fn bed_with_earlier_copy() -> (CopierEnv, ListedRestorePoint, FileTree) {
+async fn env_with_earlier_copy() -> (CopierEnv, ListedRestorePoint, FileTree) {
     let mut env = CopierEnv::new(&[]).await;
     env.keep(&[DAY]);
     env.owner.set_roots(&["data", "single"]);
@@ -128,7 +128,7 @@ async fn bed_with_earlier_copy() -> (CopierEnv, ListedRestorePoint, FileTree) {
 
 #[tokio::test]
 async fn restores_earlier_copy_over_unusual_entries_and_undoes_restore() {
-    let (mut env, moment, earlier) = bed_with_earlier_copy().await;
+    let (mut env, moment, earlier) = env_with_earlier_copy().await;
     let kept = env.standby.kept().await;
     assert!(matches!(&kept.earlier[..], [copy] if copy.taken == moment.taken && copy.hold.is_none()), "{kept:?}");
     assert!((BLOCK..2 * BLOCK).contains(&kept.bytes), "only overwritten data should use disk space: {kept:?}");
@@ -170,7 +170,7 @@ async fn restores_earlier_copy_over_unusual_entries_and_undoes_restore() {
 
 #[tokio::test]
 async fn partially_written_restore_is_never_copied_and_can_be_undone() {
-    let (mut env, moment, earlier) = bed_with_earlier_copy().await;
+    let (mut env, moment, earlier) = env_with_earlier_copy().await;
     let replaced = env.owner.file_tree();
     for allowed in 0..200_u32 {
         let mut left = allowed;
@@ -235,7 +235,7 @@ struct History {
 }
 
 impl History {
-    async fn note_next_moment(&mut self, owner: &Host) {
+    async fn record_next_restore_point(&mut self, owner: &Host) {
         tokio::time::advance(Duration::from_mins(50)).await;
         self.file_trees.insert(self.clock.wall(), owner.file_tree());
     }
@@ -288,7 +288,7 @@ async fn every_restore_point_restores_its_original_tree() {
             for _ in 0..random.random_range(1..25) {
                 drop(change(&mut random, &env.owner.path("data")));
             }
-            history.note_next_moment(&env.owner).await;
+            history.record_next_restore_point(&env.owner).await;
             copy_or_move(&mut env, &mut random).await;
 
             let listed = moments(&mut env).await;
@@ -298,7 +298,7 @@ async fn every_restore_point_restores_its_original_tree() {
             }
             if !listed.is_empty() && random.random_ratio(1, 3) {
                 let moment = listed[random.random_range(0..listed.len())];
-                history.note_next_moment(&env.owner).await;
+                history.record_next_restore_point(&env.owner).await;
                 restore(&mut env, moment).await.unwrap();
                 assert_eq!(&env.owner.file_tree(), history.at(moment), "{moment:?}");
             }

@@ -84,7 +84,7 @@ async fn corrupted_frame_leaves_generation_intact() {
         let left = Cell::new(random.random_range(0..7));
         let at = random.random_range(0..300);
         let byte = random.random();
-        let spoil = |_, frame: &mut Vec<u8>| {
+        let corrupt = |_, frame: &mut Vec<u8>| {
             // Leave the commit alone. Its numbers are taken on trust, and a corrupted counter could exceed all later
             // counters.
             if left.replace(left.get() - 1) == 0 && frame[9] != 9 {
@@ -94,7 +94,7 @@ async fn corrupted_frame_leaves_generation_intact() {
             true
         };
         let owners = env.owner.file_tree();
-        let (_, received) = Box::pin(env.through(env.sending(), spoil)).await;
+        let (_, received) = Box::pin(env.through(env.sending(), corrupt)).await;
         assert_eq!(&env.standby.file_tree(), if received.is_ok() { &owners } else { &before }, "{round}: {received:?}");
         assert_eq!(env.owner.file_tree(), owners);
     }

@@ -59,8 +59,8 @@ async fn world(seed: u64) {
         });
         let moment = Arc::new(Mutex::new(env.owner.file_tree()));
         let at_freeze = moment.clone();
-        let take_picture = move || *at_freeze.lock().unwrap() = file_tree(&directory, &["data".into()]);
-        *env.pauses.on_freeze.lock().unwrap() = Some(Box::new(take_picture.clone()));
+        let capture_tree = move || *at_freeze.lock().unwrap() = file_tree(&directory, &["data".into()]);
+        *env.pauses.on_freeze.lock().unwrap() = Some(Box::new(capture_tree.clone()));
         let mut writes = if random.random_ratio(1, 3) { random.random_range(0..25) } else { u32::MAX };
         env.standby.watched.hook(move |call, _| {
             writes = writes.checked_sub((call == "write").into()).ok_or_else(|| io::Error::other("it has failed"))?;
@@ -70,7 +70,7 @@ async fn world(seed: u64) {
         let pauses = env.pauses.clone();
         let stopped = Box::pin(async move {
             pauses.is_frozen.store(true, Relaxed);
-            take_picture();
+            capture_tree();
             Ok(())
         });
         let ending = if is_move { Ending::Move { id: round, stopped } } else { Ending::Freeze };

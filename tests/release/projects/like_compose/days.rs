@@ -244,7 +244,7 @@ impl Pair {
     }
 }
 
-fn live_a_day(seed: u64, mounts: &str) {
+fn simulate_day(seed: u64, mounts: &str) {
     let Some(mut env) = compose_tool().and_then(|_| EngineEnv::new(1)) else { return };
     env.start_fleet();
     env.load(&Image::busybox("app:1").script(SERVICE));
@@ -280,12 +280,12 @@ fn live_a_day(seed: u64, mounts: &str) {
 #[test]
 fn random_actions_on_one_host_match_compose_except_as_check_reports() {
     for seed in [1, 2] {
-        live_a_day(seed, "");
+        simulate_day(seed, "");
     }
 }
 
 // Like a lease, a scratch mount gives each replica new containers, but it needs no failover on a reboot.
 #[test]
 fn random_actions_with_new_containers_match_compose_except_as_check_reports() {
-    live_a_day(3, "--mount spool=scratch");
+    simulate_day(3, "--mount spool=scratch");
 }

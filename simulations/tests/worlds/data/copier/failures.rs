@@ -8,17 +8,17 @@ use crate::support::{cases, run};
 
 /// Injects a fault into one call of a copy, in another run into a later call, and so on until the copy finishes first.
 /// Without `POSTROAD_ALL_CASES`, it tries only some of the calls.
-fn strike_each_call(first_call: usize, mishap_at: impl Fn(u64) -> CopyFault) {
+fn inject_at_each_call(first_call: usize, mishap_at: impl Fn(u64) -> CopyFault) {
     let mut call = cases(first_call, 1) as u64;
     loop {
         let copy_fault = mishap_at(call);
-        let has_struck = run(move || async move {
+        let fault_fired = run(move || async move {
             let mut pair = Pair::with_copy(&FILES).await;
             pair.edit(&CHANGES);
-            let has_struck = pair.attempt(false, copy_fault).await?;
-            pair.attempt(false, CopyFault::None).await.map(|_| has_struck)
+            let fault_fired = pair.attempt(false, copy_fault).await?;
+            pair.attempt(false, CopyFault::None).await.map(|_| fault_fired)
         });
-        if !has_struck.unwrap_or_else(|finding| panic!("{copy_fault:?}: {finding:?}")) {
+        if !fault_fired.unwrap_or_else(|finding| panic!("{copy_fault:?}: {finding:?}")) {
             break;
         }
         call += cases(17, 1) as u64;
@@ -29,20 +29,20 @@ fn strike_each_call(first_call: usize, mishap_at: impl Fn(u64) -> CopyFault) {
 #[test]
 fn survives_transient_standby_error_at_each_call() {
     for (number, kind) in SimData::ERRORS.into_iter().enumerate() {
-        strike_each_call(1 + 6 * number, |call| CopyFault::Failure { call, kind, lasts: false });
+        inject_at_each_call(1 + 6 * number, |call| CopyFault::Failure { call, kind, lasts: false });
     }
 }
 
 #[test]
 fn survives_persistent_standby_error_from_each_call() {
     for (number, kind) in SimData::ERRORS.into_iter().enumerate() {
-        strike_each_call(4 + 6 * number, |call| CopyFault::Failure { call, kind, lasts: true });
+        inject_at_each_call(4 + 6 * number, |call| CopyFault::Failure { call, kind, lasts: true });
     }
 }
 
 #[test]
 fn survives_standby_power_loss_at_each_call_with_every_kind_of_change() {
-    strike_each_call(1, |call| CopyFault::PowerCut(Side::Standby, call));
+    inject_at_each_call(1, |call| CopyFault::PowerCut(Side::Standby, call));
 }
 
 #[test]

@@ -88,15 +88,15 @@ async fn restore_with(call_fault: CallFault, call: u64) -> bool {
     println!("{call_fault:?} at call {call}");
     let (mut pair, taken, moment) = pair_with_earlier_copy().await;
     let data = pair.data.clone();
-    let struck_call = data.calls(host(0)) + call;
+    let faulty_call = data.calls(host(0)) + call;
     match call_fault {
         CallFault::PowerCut => _ = data.cut_power_at(host(0), call),
         CallFault::Failure { kind, lasts } => data.fail_at(host(0), call, kind, lasts),
     }
     data.allow_restore(host(0), moment.clone());
     let restored = pair.restore(Side::Standby, taken).await;
-    let has_struck = data.calls(host(0)) >= struck_call;
-    assert!(has_struck || restored.is_ok(), "{restored:?}");
+    let fault_fired = data.calls(host(0)) >= faulty_call;
+    assert!(fault_fired || restored.is_ok(), "{restored:?}");
 
     data.mend(host(0));
     if matches!(call_fault, CallFault::PowerCut) {
@@ -109,11 +109,11 @@ async fn restore_with(call_fault: CallFault, call: u64) -> bool {
     }
     pair.look_at_listed().await.unwrap();
     pair.start_without_findings();
-    has_struck
+    fault_fired
 }
 
 /// Without `POSTROAD_ALL_CASES`, it tries only some of the calls.
-fn strike_each_call(call_fault: CallFault, first_call: usize) {
+fn inject_at_each_call(call_fault: CallFault, first_call: usize) {
     let mut call = cases(first_call, 1) as u64;
     while run(move || restore_with(call_fault, call)) {
         call += cases(23, 1) as u64;
@@ -123,14 +123,14 @@ fn strike_each_call(call_fault: CallFault, first_call: usize) {
 
 #[test]
 fn restore_is_atomic_under_power_loss_at_any_call() {
-    strike_each_call(CallFault::PowerCut, 1);
+    inject_at_each_call(CallFault::PowerCut, 1);
 }
 
 #[test]
 fn restore_is_atomic_under_failure_of_any_call() {
     for (number, kind) in SimData::ERRORS.into_iter().enumerate() {
         // A restore stops at its first error, so it hardly matters whether the failure lasts.
-        strike_each_call(CallFault::Failure { kind, lasts: number == 0 }, 1 + 8 * number);
+        inject_at_each_call(CallFault::Failure { kind, lasts: number == 0 }, 1 + 8 * number);
     }
 }
 
