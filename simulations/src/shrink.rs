@@ -1,4 +1,4 @@
-//! Shrinks a failing scenario to the fewest faults with which it still fails.
+//! Shrinks a failing scenario to the smallest set of faults that still reproduces the failure.
 
 use crate::{report::Report, run::run, scenario::Scenario};
 

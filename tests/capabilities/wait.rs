@@ -11,7 +11,7 @@ use serde_json::Value;
 /// A verdict takes half a minute, and probes that a busy machine delays do not count for it.
 const PATIENCE: Duration = Duration::from_mins(5);
 
-/// Each look starts the program, which takes processor time from the nodes.
+/// Each poll starts a `postroad` process, which takes CPU time away from the nodes.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Repeats a command on a host until its data is as wanted, and returns that data.

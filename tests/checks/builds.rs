@@ -1,5 +1,5 @@
-//! Checks what the README's commands build and run. Every library is built once, installed binaries contain no planted
-//! defects, and only part of the tests is run.
+//! Checks what the README's commands build and run. Each library is built once, installed binaries contain no injected
+//! defects, and only a subset of the tests runs.
 
 use std::{collections::BTreeSet, fs, io::Write as _, path::Path, process::Command};
 

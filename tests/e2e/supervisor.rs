@@ -71,7 +71,7 @@ fn own_kibibytes(pid: Pid) -> u64 {
     sum
 }
 
-// RP-54, with `a_worker_that_hangs_is_replaced`,
+// Covers requirement RP-54, together with `a_worker_that_hangs_is_replaced`,
 // `relay_restart_moves_nothing_and_lost_node_is_unrouted_until_it_returns`,
 // `status_reports_dead_node_and_its_link_with_time_since_last_contact` and `consecutive_dial_failures_back_off`.
 #[test]
@@ -110,7 +110,7 @@ fn crashed_or_stopped_worker_restarts_with_same_sockets_and_configuration() {
     assert!(began.elapsed() >= Duration::from_secs(2));
     open(listen);
 
-    // A worker exits with its supervisor even if it is stopped, and the next start waits for that.
+    // Even a suspended worker exits when its supervisor dies, and the next start waits for that worker to exit.
     let last = hosts.worker(WEB);
     kill_process(last, Signal::STOP).unwrap();
     kill_process(supervisor, Signal::KILL).unwrap();

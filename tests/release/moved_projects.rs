@@ -48,7 +48,7 @@ fn cli(env: &EngineEnv, line: &str) -> CommandOutput {
 fn inside(env: &EngineEnv, host: usize, service: &str, script: &str) -> String {
     let list = format!("docker ps --quiet --filter label=com.docker.compose.service={service}");
     let mut output = Err(String::new());
-    // An engine cannot run a command in an original while it is paused.
+    // The engine cannot run a command in an adopted container while that container is paused.
     env.eventually(script, || {
         output = env.engine(host).try_run(&format!("docker exec $({list}) sh -ec '{script}'"));
         output.is_ok()

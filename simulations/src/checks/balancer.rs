@@ -56,8 +56,8 @@ impl BalancerCheck {
         self.of(balancer).newest()
     }
 
-    /// Checks the open connections. A node that is the primary again has the newest epoch, whatever it had when the
-    /// connection was routed there.
+    /// Checks the open connections. A node that has become the primary again counts as having the newest epoch,
+    /// regardless of its epoch when the connection was routed to it.
     pub fn check(&self, balancer: usize, connections: &Connections) {
         let newest = self.newest(balancer);
         let primary = connections.routing().write.ok().filter(|target| target.epoch >= newest);
@@ -69,8 +69,8 @@ impl BalancerCheck {
             let node = &target.node;
             let epoch = target.epoch;
             self.found(format!(
-                "balancer {balancer} holds a write connection to {node} of epoch {epoch}, \
-                 generation {generation}, and has seen {newest}"
+                "balancer {balancer} still has a write connection to {node} (epoch {epoch}, \
+                 generation {generation}) after seeing epoch {newest}"
             ));
         }
     }

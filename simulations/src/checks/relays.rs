@@ -42,7 +42,7 @@ const SESSIONS: &str = "sessions";
 /// is back.
 const ABSENT_MIN: Duration = Duration::from_secs(FLOW_WAIT_DEFAULT_SECONDS - 15);
 
-/// A flow that is this young may have been refused because of a fault: it was not admitted yet.
+/// A flow up to this age may not have been admitted yet, so a fault may have caused it to be rejected.
 const ADMISSION_WINDOW: Duration = Duration::from_secs(TUNNEL_TIMEOUT.as_secs() + 10);
 
 /// When pairs of hosts had no path, and when a fault was in force.

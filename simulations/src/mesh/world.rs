@@ -31,7 +31,7 @@ const BEGAN: u64 = 1_000_000_000_000;
 /// How long it takes to commit and apply a log entry.
 const COMMIT_MS: u64 = 50;
 
-/// The size of one in this many reports is measured.
+/// Report sizes are sampled once per this many reports.
 const SAMPLE_EVERY: u64 = 64;
 
 /// A scheduled event.

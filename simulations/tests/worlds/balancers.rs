@@ -41,7 +41,7 @@ fn same_seed_produces_identical_run() {
 fn detects_balancer_that_leaves_stale_write_connections_open() {
     let settings = Settings { close_rw_on_primary_change: false, ..Settings::default() };
     let found = (0..5).any(|seed| {
-        world(seed, settings.clone()).findings.iter().any(|finding| finding.contains("holds a write connection"))
+        world(seed, settings.clone()).findings.iter().any(|finding| finding.contains("still has a write connection"))
     });
     assert!(found, "no seed left a write connection at an old primary");
 }

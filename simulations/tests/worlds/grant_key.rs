@@ -115,7 +115,7 @@ fn signed_by(fleet: &Fleet, control: usize) -> SignedGrant {
     SignedGrant { key_signature, ..sign_grant(&keys.snapshot, fleet.id(control), &grant) }
 }
 
-/// The code with which `fra` rejects the consumer's tunnel for this grant, if any.
+/// The error code that `fra` returns if it rejects the consumer's tunnel for this grant.
 async fn refusal(fleet: &Fleet, grant: &SignedGrant) -> Option<Code> {
     let web = fleet.node(fleet.web).relays();
     let session = web.session(fleet.id(FRA)).unwrap().connection;

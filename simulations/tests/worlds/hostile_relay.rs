@@ -166,7 +166,7 @@ fn relay_cannot_forge_probe_responses() {
         let node = host(&fleet, fleet.web);
         let invented = Arc::new(AtomicU64::new(0));
         let count = Arc::clone(&invented);
-        // The token with which the malicious relay reaches `web`. It is known once the relay has forwarded a packet.
+        // The token that the malicious relay uses to reach `web`. It is known once the relay has forwarded a packet.
         let mut reaches = None;
         fleet.world.fabric.tamper(Some(Box::new(move |mut datagram| {
             let Some(head) = header(&datagram.bytes) else { return vec![datagram] };

@@ -349,7 +349,7 @@ fn stale_relay_is_not_used_for_revoked_routes() {
     });
 }
 
-/// The code with which the target rejects a relay's admission for the revoked link's new route.
+/// The error code that the target returns when it rejects a relay's admission for the revoked link's new route.
 async fn admission(case: &Revoked, relay: usize) -> Option<Code> {
     let fleet = &case.fleet;
     let number = fleet.service(relay).sessions[&fleet.id(fleet.db)];

@@ -19,7 +19,7 @@ pub(crate) fn block_udp(world: &World, index: usize, udp_blocked: bool) {
     }
 }
 
-/// The number of relays with which a node communicates over TCP.
+/// The number of relays that a node reaches over TCP.
 pub(crate) fn over_tcp(fleet: &Fleet, index: usize) -> usize {
     fleet.status(index).sessions.iter().filter(|session| session.up && session.over_tcp_seconds.is_some()).count()
 }

@@ -1,4 +1,4 @@
-//! A Compose project with four databases and memory-mapped files under write load. `bank.py` is its program.
+//! A Compose project with four databases and memory-mapped files under write load. The application is in `bank.py`.
 
 use std::{
     collections::BTreeMap,

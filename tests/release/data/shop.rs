@@ -1,4 +1,5 @@
-//! A Django site with PostgreSQL and uploads loses a table under write load, and is restored. `shop.py` is its program.
+//! A Django site with PostgreSQL and uploads loses a table under write load, and is restored. The application is in
+//! `shop.py`.
 
 use std::{fs, ops::RangeInclusive, process::Command};
 
@@ -89,7 +90,7 @@ impl Shop {
     #[track_caller]
     fn drop_table_and_restore(&self, moment: &str, newest: RangeInclusive<u64>) {
         self.await_log_growth();
-        // An engine cannot run a command in an original while it is paused.
+        // The engine cannot run a command in an adopted container while that container is paused.
         let line = "workload exec shop --service web -- python3 /shop.py drop";
         self.env.hosts.until(0, line, |ended| ended["exit_code"] == 0);
         // The first of these copies may have started before the drop.

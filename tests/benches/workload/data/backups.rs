@@ -29,7 +29,7 @@ use super::{
 /// How long `pgbench` changes the data before the later backup, and again before the restore.
 const LOAD_DURATION: Duration = Duration::from_secs(30);
 
-/// How many parts of the default rotation are timed.
+/// How many of the data subsets in the default verification cycle are timed.
 const TIMED_PARTS: u32 = 5;
 
 fn seconds<T>(work: impl FnOnce() -> T) -> f64 {
