@@ -125,7 +125,9 @@ impl Balancer {
     #[track_caller]
     pub fn status(&self) -> Value {
         // Retry once, because a request that a worker accepts just before its handover gets no response.
-        self.try_status().or_else(|| self.try_status()).unwrap_or_else(|| panic!("no status; log:\n{}", self.log()))
+        self.try_status()
+            .or_else(|| self.try_status())
+            .unwrap_or_else(|| panic!("cannot get the balancer's status; log:\n{}", self.log()))
     }
 
     /// The id of the primary.

@@ -66,7 +66,9 @@ impl Browser {
         let options = json!({ "goog:chromeOptions": { "args": arguments }, "goog:loggingPrefs": { "browser": "ALL" } });
         let made = browser.call("POST", "/session", &json!({ "capabilities": { "alwaysMatch": options } }));
         let output = || std::fs::read_to_string(&log).unwrap_or_default();
-        let session = made["sessionId"].as_str().unwrap_or_else(|| panic!("no session: {made}\n{}", output()));
+        let session = made["sessionId"]
+            .as_str()
+            .unwrap_or_else(|| panic!("cannot create a browser session: {made}\n{}", output()));
         session.clone_into(&mut browser.session);
         browser
     }

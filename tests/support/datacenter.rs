@@ -75,7 +75,7 @@ impl Datacenter {
         programs::find(&["pebble", "nginx", "curl", "openssl", "ip", "script", "strip"])?;
         compose_tool()?;
         if !rustix::process::geteuid().is_root() {
-            skip("hosts in namespaces need root");
+            skip("running hosts in namespaces needs root");
             return None;
         }
         // The hosts' disks are too large for an in-memory /tmp.

@@ -175,12 +175,12 @@ fn serving_cluster() -> Option<Hosts> {
     let networks = hosts.networks();
     let deadline = Instant::now() + PATIENCE;
     while let Err(error) = networks.on(FRONT, || get(INGRESS, "/first")) {
-        assert!(Instant::now() < deadline, "the ingress does not answer: {error}\n{}", hosts.log(FRONT));
+        assert!(Instant::now() < deadline, "the ingress is not responding: {error}\n{}", hosts.log(FRONT));
         sleep(ASK_EVERY);
     }
     // An election on a busy machine may have chosen another node.
     while hosts.until(FRONT, "control list", |control| control["leader"].is_u64())["leader"] != 1 {
-        assert!(Instant::now() < deadline + PATIENCE, "{} does not become the leader", HOSTS[LEADER]);
+        assert!(Instant::now() < deadline + PATIENCE, "{} did not become the leader", HOSTS[LEADER]);
         hosts.cli(FRONT, "control step-down");
     }
     Some(hosts)
@@ -227,7 +227,10 @@ impl Case {
             defect_at: lines(&defect).first().and_then(|time| time.parse().ok()),
         };
         let history = hosts.until(MEMBER, "workload history api", |history| history["rollouts"][1].is_object());
-        assert!(history["rollouts"][1]["output"].is_null(), "any member reads the replicas' output: {history}");
+        assert!(
+            history["rollouts"][1]["output"].is_null(),
+            "an ordinary member should not see the replicas' output: {history}"
+        );
         hosts.cli(FRONT, "workload stop api");
         Some(deploy)
     }
@@ -254,7 +257,7 @@ impl Deploy {
         let unexplained: Vec<_> = self.lost.iter().filter(|(path, _)| !self.wrong.contains(path)).collect();
         assert!(self.requests > 0 && unexplained.is_empty(), "requests were lost: {unexplained:?}\n{printed}");
         for node in &HOSTS[2..] {
-            assert!(command.text.contains(&format!("  {node}: ")), "{node} has no line: {printed}");
+            assert!(command.text.contains(&format!("  {node}: ")), "the output has no line for {node}: {printed}");
         }
         if !is_good {
             let broken = format!("version {} is broken", case.version.as_str());

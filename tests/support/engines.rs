@@ -185,7 +185,13 @@ impl EngineEnv {
             let log = self.hosts.path(&format!("log-{host}"));
             writeln!(text, "  {} bash    # {name}, {address}, log in {}", enter.display(), log.display()).unwrap();
         }
-        writeln!(text, "It ends in {} minutes, or after: rm {}", time.as_secs() / 60, marker.display()).unwrap();
+        writeln!(
+            text,
+            "It shuts down in {} minutes. To shut it down sooner, run: rm {}",
+            time.as_secs() / 60,
+            marker.display()
+        )
+        .unwrap();
         // The test harness captures `eprintln!`, so write to stderr directly.
         std::io::stderr().write_all(text.as_bytes()).unwrap();
         let began = Instant::now();
@@ -200,7 +206,7 @@ impl Drop for EngineEnv {
         if let Ok(minutes) = env::var("POSTROAD_KEEP_BED") {
             match minutes.parse::<u32>() {
                 Ok(minutes) => self.keep(Duration::from_mins(minutes.into())),
-                Err(_) => super::skip::note(format!("POSTROAD_KEEP_BED={minutes} is no number of minutes")),
+                Err(_) => super::skip::note(format!("POSTROAD_KEEP_BED={minutes} is not a number of minutes")),
             }
         }
     }

@@ -204,7 +204,7 @@ impl Hosts {
         let shift = ["--time", "--boottime", &seconds, "--monotonic", &seconds];
         let tried = Command::new(UNSHARE).args(shift).arg("true").output();
         if !tried.as_ref().is_ok_and(|output| output.status.success()) {
-            skip(format!("there is no time namespace: {tried:?}"));
+            skip(format!("cannot create a time namespace: {tried:?}"));
             return false;
         }
         let inner = self.command(host, &["node"]);
@@ -231,7 +231,10 @@ impl Hosts {
     #[track_caller]
     pub fn worker(&self, host: usize) -> Pid {
         let worker = worker_of(self.nodes[host].as_ref().unwrap().id());
-        Pid::from_raw(worker.unwrap_or_else(|| panic!("no worker: {}", self.log(host))).cast_signed()).unwrap()
+        Pid::from_raw(
+            worker.unwrap_or_else(|| panic!("cannot find the worker process: {}", self.log(host))).cast_signed(),
+        )
+        .unwrap()
     }
 
     /// Sends a signal to the supervisor, and waits until the supervisor and the worker have exited.

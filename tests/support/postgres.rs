@@ -134,8 +134,8 @@ impl PostgresCluster {
     }
 
     fn program(&self, name: &str) -> Command {
-        let place = PROGRAMS.iter().position(|program| *program == name).unwrap();
-        let mut command = Command::new(&self.programs[place]);
+        let index = PROGRAMS.iter().position(|program| *program == name).unwrap();
+        let mut command = Command::new(&self.programs[index]);
         command.env_clear().env("PATH", "/usr/bin:/bin").current_dir(self.home.directory()).stdin(Stdio::null());
         if let Some((user, group)) = self.home.user {
             command.uid(user).gid(group);

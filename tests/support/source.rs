@@ -68,7 +68,10 @@ pub fn all(root: &Path) -> Vec<Source> {
                 .expect("the path should be under the root")
                 .to_str()
                 .expect("file names should be UTF-8");
-            (relative.to_owned(), fs::read_to_string(path).unwrap_or_else(|error| panic!("read {relative}: {error}")))
+            (
+                relative.to_owned(),
+                fs::read_to_string(path).unwrap_or_else(|error| panic!("cannot read {relative}: {error}")),
+            )
         })
         .collect();
     let modules: Vec<String> = texts.iter().flat_map(|(path, text)| test_modules(path, text)).collect();
@@ -76,7 +79,8 @@ pub fn all(root: &Path) -> Vec<Source> {
 }
 
 fn walk(directory: &Path, found: &mut Vec<PathBuf>) {
-    for entry in fs::read_dir(directory).unwrap_or_else(|error| panic!("list {}: {error}", directory.display())) {
+    for entry in fs::read_dir(directory).unwrap_or_else(|error| panic!("cannot list {}: {error}", directory.display()))
+    {
         let path = entry.expect("failed to read a directory entry").path();
         let name = path.file_name().and_then(|name| name.to_str()).unwrap_or_default();
         if path.is_dir() {

@@ -27,7 +27,7 @@ impl Systemd {
     pub fn boot() -> Option<Self> {
         programs::find(&["systemctl", "unshare", "nsenter", "setpriv", "useradd", "python3"])?;
         if !rustix::process::geteuid().is_root() {
-            skip("a systemd in namespaces needs root");
+            skip("running systemd in namespaces needs root");
             return None;
         }
         let mut command = Command::new("bash");

@@ -232,7 +232,7 @@ fn actors() -> Value {
     drop(one_thread);
     let (idle, loaded, loss, noise) = large_node();
     println!(
-        "three browsers take {:.2} % of the messages; two spans without them differ by {:.2} %",
+        "three browsers reduce message throughput by {:.2} %; two periods without browsers differ by {:.2} %",
         loss * 100.0,
         noise * 100.0
     );

@@ -29,22 +29,22 @@ enum Change {
     /// The old primary stops responding. The new primary has a higher epoch, which is sufficient.
     Lost,
     /// The old primary stops responding. The new primary has the same epoch, so the old one must be excluded first.
-    LostSilently,
+    LostSameEpoch,
 }
 
 impl Change {
-    const ALL: [Self; 3] = [Self::Announced, Self::Lost, Self::LostSilently];
+    const ALL: [Self; 3] = [Self::Announced, Self::Lost, Self::LostSameEpoch];
 
     const fn name(self) -> &'static str {
         match self {
             Self::Announced => "announced",
             Self::Lost => "primary lost",
-            Self::LostSilently => "primary lost, same epoch",
+            Self::LostSameEpoch => "primary lost, same epoch",
         }
     }
 }
 
-/// Measures this many changes of each kind.
+/// Measures `count` primary changes of each kind.
 pub(crate) fn measure(count: u32, report: &mut Report) -> Result<(), String> {
     let nodes = [Node::start("n1", true), Node::start("n2", false)];
     let nodes = nodes.into_iter().collect::<Result<Vec<_>, _>>().map_err(|error| error.to_string())?;
@@ -61,11 +61,11 @@ pub(crate) fn measure(count: u32, report: &mut Report) -> Result<(), String> {
             // Spread the changes over the probe period.
             thread::sleep(Duration::from_millis(PERIOD_MS + u64::from(round * 37) % PERIOD_MS));
             let new = 1 - old;
-            epoch += u64::from(change != Change::LostSilently);
+            epoch += u64::from(change != Change::LostSameEpoch);
             let began = Instant::now();
             match change {
                 Change::Announced => nodes[old].set(|state| state.primary = false),
-                Change::Lost | Change::LostSilently => nodes[old].set(|state| state.silent = true),
+                Change::Lost | Change::LostSameEpoch => nodes[old].set(|state| state.silent = true),
             }
             nodes[new].set(|state| {
                 state.primary = true;
@@ -89,7 +89,7 @@ pub(crate) fn measure(count: u32, report: &mut Report) -> Result<(), String> {
         report.goal(&format!("failover, {name}, longest of {count}"), at(1.0), goal, " ms");
         found.insert(name.replace(", ", "_").replace(' ', "_"), json!({ "count": count, "ms": took }));
     }
-    let title = format!("New primary on the write port (probes each {PERIOD_MS} ms)");
+    let title = format!("New primary on the write port (probes every {PERIOD_MS} ms)");
     report.part("failover", &title, &table, found.into());
     Ok(())
 }

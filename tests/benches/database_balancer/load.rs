@@ -25,7 +25,7 @@ pub(crate) fn connections(to: SocketAddr, clients: u32, count: u32) -> io::Resul
         let clients: Vec<_> = (0..clients).map(|_| scope.spawn(move || client(to, count))).collect();
         clients
             .into_iter()
-            .try_for_each(|client| client.join().unwrap_or_else(|_| Err(io::Error::other("a client died"))))
+            .try_for_each(|client| client.join().unwrap_or_else(|_| Err(io::Error::other("a client thread panicked"))))
     })
 }
 
@@ -107,5 +107,6 @@ pub(crate) fn transactions(program: &Path, port: u16, duration: Duration) -> Res
     arguments.push(format!("--time={}", duration.as_secs()));
     let output = pgbench(program, port, &arguments)?;
     let line = output.lines().find_map(|line| line.strip_prefix("number of transactions actually processed: "));
-    line.and_then(|count| count.trim().parse().ok()).ok_or_else(|| format!("pgbench printed no count: {output}"))
+    line.and_then(|count| count.trim().parse().ok())
+        .ok_or_else(|| format!("pgbench did not print a transaction count: {output}"))
 }

@@ -57,15 +57,15 @@ pub(crate) fn measure(count: u32, report: &mut Report) -> Result<(), String> {
     let swallowed = times(count.div_ceil(10))?;
     let mut table = Table::new(["the first node", "p50 ms", "p99 ms", "longest ms"]);
     let limit_ms = CONNECT_TIMEOUT.as_millis() as f64;
-    for (name, found, goal) in [("refuses", &refused, MAX_MS), ("swallows", &swallowed, limit_ms + MAX_MS)] {
+    for (name, found, goal) in [("refuses", &refused, MAX_MS), ("drops", &swallowed, limit_ms + MAX_MS)] {
         let cells = [0.5, 0.99, 1.0].map(|share| format!("{:.1}", quantile(found, share)));
         let [p50, p99, longest] = cells;
         table.row([name.to_owned(), p50, p99, longest]);
-        report.goal(&format!("served though the first node {name}, longest"), quantile(found, 1.0), goal, " ms");
+        report.goal(&format!("longest read when the first node {name} connections"), quantile(found, 1.0), goal, " ms");
     }
     report.part(
         "retries",
-        "Reads whose first node does not take them",
+        "Reads that are retried because the first node does not accept the connection",
         &table,
         json!({ "refused": refused, "swallowed": swallowed }),
     );

@@ -65,8 +65,8 @@ const FIGURES: [(&str, &str, &str); 6] = [
 /// Measurements by tool and by index into [`FIGURES`].
 type Measurements = BTreeMap<(&'static str, usize), Vec<f64>>;
 
-/// The number of idle connections that the file descriptor limit allows the benchmark and every tool. Each connection
-/// takes two descriptors, and the balancer reserves a tenth for its probes and pipes.
+/// Caps the number of idle connections so that the benchmark and every tool stay within the file descriptor limit. Each
+/// connection takes two descriptors, and the balancer reserves a tenth for its probes and pipes.
 fn idle_connections(wanted: usize) -> usize {
     let descriptors = getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX);
     wanted.min((descriptors.saturating_sub(descriptors / 10) / 2) as usize)
@@ -74,8 +74,8 @@ fn idle_connections(wanted: usize) -> usize {
 
 /// Measures the selected steps for every tool, and compares the results.
 pub(crate) fn compare(chosen: &[&str], size: Size, report: &mut Report) -> Result<(), String> {
-    let directory = tempfile::tempdir().map_err(|error| format!("no directory: {error}"))?;
-    let node = Node::start("n1", true).map_err(|error| format!("no node: {error}"))?;
+    let directory = tempfile::tempdir().map_err(|error| format!("cannot create a temporary directory: {error}"))?;
+    let node = Node::start("n1", true).map_err(|error| format!("cannot start the database node: {error}"))?;
     let pgbench = if chosen.contains(&"transactions") { program("pgbench")? } else { None };
     let cluster = pgbench.as_ref().and_then(|_| PostgresCluster::start(0, false));
     let postgres = cluster.as_ref().map(|cluster| ([127, 0, 0, 1], cluster.port(0)).into());
@@ -94,8 +94,8 @@ pub(crate) fn compare(chosen: &[&str], size: Size, report: &mut Report) -> Resul
         for tool in &all {
             let step = steady(tool.name, || round_of(tool, chosen, size, pgbench.as_ref()))?;
             stolen.push(step.steal);
-            for (place, figure) in step.value {
-                found.entry((tool.name, place)).or_default().push(figure);
+            for (metric_index, figure) in step.value {
+                found.entry((tool.name, metric_index)).or_default().push(figure);
             }
         }
     }
@@ -116,10 +116,10 @@ fn round_of(tool: &Tool, chosen: &[&str], size: Size, pgbench: Option<&PathBuf>)
     if chosen.contains(&"connections") {
         load::connections(tool.plain, 1, size.connections / 10).map_err(output)?;
         // Measure sequentially, and then with as many parallel clients as pgbench uses.
-        for (place, clients) in [(0, 1), (1, 16)] {
+        for (metric_index, clients) in [(0, 1), (1, 16)] {
             let each = size.connections / clients;
             let (cpu, ()) = measure_cpu(tool.pids[0], || load::connections(tool.plain, clients, each).map_err(output))?;
-            stats.push((place, cpu * 1e6 / f64::from(each * clients)));
+            stats.push((metric_index, cpu * 1e6 / f64::from(each * clients)));
         }
     }
     if let (Some(pgbench), Some(postgres)) = (pgbench, tool.postgres) {
@@ -152,31 +152,34 @@ fn idle_memory(tool: &Tool, count: usize) -> io::Result<f64> {
 }
 
 fn report_results(all: &[Tool], found: &Measurements, idle: usize, stolen: f64, report: &mut Report) {
-    let of = |tool: &'static str, place: usize| found.get(&(tool, place)).map(|stats| median(stats));
-    let mut table = Table::new(["", "haproxy", "nginx", "postroad", "to the better"]);
+    let of = |tool: &'static str, metric_index: usize| found.get(&(tool, metric_index)).map(|stats| median(stats));
+    let mut table = Table::new(["", "haproxy", "nginx", "postroad", "ratio to best alternative"]);
     let mut json = serde_json::Map::new();
-    for (place, (_, figure, unit)) in FIGURES.iter().enumerate() {
-        let Some(ours) = of("postroad", place) else { continue };
-        let others: Vec<f64> = ["haproxy", "nginx"].iter().filter_map(|tool| of(tool, place)).collect();
-        let throughput = place == 4;
+    for (metric_index, (_, figure, unit)) in FIGURES.iter().enumerate() {
+        let Some(ours) = of("postroad", metric_index) else { continue };
+        let others: Vec<f64> = ["haproxy", "nginx"].iter().filter_map(|tool| of(tool, metric_index)).collect();
+        let throughput = metric_index == 4;
         let better = others.iter().copied().reduce(if throughput { f64::max } else { f64::min });
         let cell = |value: Option<f64>| {
-            value.map_or_else(|| "-".to_owned(), |value| format!("{value:.*}{unit}", if place == 3 { 3 } else { 1 }))
+            value.map_or_else(
+                || "-".to_owned(),
+                |value| format!("{value:.*}{unit}", if metric_index == 3 { 3 } else { 1 }),
+            )
         };
         let ratio = better.map(|better| ours / better);
-        let cells = [of("haproxy", place), of("nginx", place), Some(ours)].map(cell);
+        let cells = [of("haproxy", metric_index), of("nginx", metric_index), Some(ours)].map(cell);
         let [haproxy, nginx, postroad] = cells;
         let shown = ratio.map_or_else(|| "-".to_owned(), |ratio| format!("{ratio:.2}"));
         table.row([(*figure).to_owned(), haproxy, nginx, postroad, shown]);
-        let tools = all.iter().map(|tool| (tool.name, found.get(&(tool.name, place))));
+        let tools = all.iter().map(|tool| (tool.name, found.get(&(tool.name, metric_index))));
         json.insert((*figure).to_owned(), json!({ "unit": unit.trim(), "all": tools.collect::<BTreeMap<_, _>>() }));
-        let goal = match place {
+        let goal = match metric_index {
             3 => 0.6,
             4 => continue,
             _ => 1.0,
         };
         if let Some(ratio) = ratio {
-            report.goal(&format!("{figure}, to the better of the others"), ratio, goal, "");
+            report.goal(&format!("{figure}, relative to the better of HAProxy and nginx"), ratio, goal, "");
         }
     }
     json.insert("stolen".to_owned(), json!(stolen));

@@ -55,7 +55,7 @@ pub(crate) struct GrowingCluster {
 impl GrowingCluster {
     /// Starts the control node.
     pub(crate) fn found(distant: Option<Networks>) -> Result<Self, String> {
-        let directory = tempfile::tempdir().map_err(|error| format!("no directory: {error}"))?;
+        let directory = tempfile::tempdir().map_err(|error| format!("cannot create a temporary directory: {error}"))?;
         let mut cluster =
             Self { processes: Vec::new(), fingerprint: String::new(), links: AtomicU16::new(0), distant, directory };
         let [authority, passphrase] = ["authority", "passphrase"].map(|name| cluster.directory.path().join(name));

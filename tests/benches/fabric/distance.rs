@@ -51,7 +51,7 @@ pub(crate) fn measure(size: Size, report: &mut Report) -> Result<(), String> {
     let link = cluster.link(ends.0, ends.1, target)?;
     let mut taken = std::mem::take(report);
     *report = networks.on(CONSUMER, move || {
-        let directory = tempfile::tempdir().map_err(|error| format!("no directory: {error}"))?;
+        let directory = tempfile::tempdir().map_err(|error| format!("cannot create a temporary directory: {error}"))?;
         let Some(ssh) = ssh::through_jump_host(directory.path(), networks, [JUMP, TARGET], target)? else {
             return Ok(taken);
         };
@@ -86,7 +86,7 @@ impl Distance {
         }
         let long_rounds = self.size.rounds.min(LONG_ROUNDS_MAX);
         rows.push(("100 MB", self.in_turn(long_rounds, |to| download(to, LARGE_BYTES))?));
-        rows.push(("a message beside a transfer", self.in_turn(long_rounds, |to| self.beside_transfer(to))?));
+        rows.push(("a message during a transfer", self.in_turn(long_rounds, |to| self.beside_transfer(to))?));
 
         let mut table = Table::new(["ms", "ssh -J, median", "p90", "postroad, median", "p90"]);
         let mut json = Vec::new();

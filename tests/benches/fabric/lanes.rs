@@ -39,23 +39,23 @@ pub(crate) fn measure(
     packets: Packets,
     report: &mut Report,
 ) -> Result<(), String> {
-    eprintln!("{count} drains and kills under a transfer …");
+    eprintln!("{count} drains and kills during a transfer …");
     let measured = runtime.block_on(samples(&mut tool, count));
     runtime.block_on(tool.stop());
     let Samples { pings, usual, drained, killed } = measured?;
     let rows = [
-        Row("pings beside a transfer", &pings, (packets == Packets::OverUdp).then_some((0.5, 5.0))),
-        Row("its usual gap", &usual.kept, None),
-        Row("its gap in a drain", &drained.kept, Some((0.99, 20.0))),
-        Row("its gap after a kill", &killed.kept, Some((0.99, 40.0))),
+        Row("pings during a transfer", &pings, (packets == Packets::OverUdp).then_some((0.5, 5.0))),
+        Row("transfer gap, baseline", &usual.kept, None),
+        Row("transfer gap during a drain", &drained.kept, Some((0.99, 20.0))),
+        Row("transfer gap after a kill", &killed.kept, Some((0.99, 40.0))),
         Row("drains during which the machine paused", &drained.left_out, None),
-        Row("kills during which it did", &killed.left_out, None),
+        Row("kills during which the machine paused", &killed.left_out, None),
     ];
     gaps::report_results(
         report,
         packets,
         "lanes",
-        "A transfer at full speed, and when the relay of its lane goes",
+        "A transfer at full speed, while its lane's relay is drained or killed",
         &rows,
     );
     Ok(())
@@ -65,7 +65,7 @@ async fn samples(tool: &mut Tool, count: u32) -> Result<Samples, String> {
     let (mut transfer, longest_us) = load::endless(tool.address);
     let pings = load::exchange(tool.address, 1, PINGS_FOR).await.map_err(|error| error.to_string())?;
     let mut samples = Samples { pings: pings.iter().map(|us| us / 1e3).collect(), ..Samples::default() };
-    let fleet = tool.fleet().ok_or("nothing that has lanes")?;
+    let fleet = tool.fleet().ok_or("this tool has no cluster, so it has no lanes")?;
     let meter = Meter::new(longest_us, count as usize);
     while samples.drained.kept.len() < count as usize {
         let relay = lane_relay(fleet).await?;
@@ -91,7 +91,7 @@ async fn samples(tool: &mut Tool, count: u32) -> Result<Samples, String> {
 /// Restarts a killed relay once both ends have noticed that it is down. Until their next probe they list it as usable.
 /// [`lane_relay`] would mistake that for its return, and the next kill would leave two relays dead.
 async fn restart(fleet: &mut Fleet, relay: &str) -> Result<(), String> {
-    both_ends(fleet, "the killed relay is missed", |seen| !seen.can_use_all_relays()).await?;
+    both_ends(fleet, "both ends notice that the killed relay is down", |seen| !seen.can_use_all_relays()).await?;
     fleet.start(relay).map_err(|error| failure_text(&error))
 }
 

@@ -104,7 +104,7 @@ async fn connect_with(to: SocketAddr, kind: u8, number: u64) -> io::Result<TcpSt
 }
 
 async fn send(stream: &mut TcpStream, bytes: u64) -> io::Result<()> {
-    let block: Vec<u8> = (0..BLOCK_BYTES).map(|place| (place * 31) as u8).collect();
+    let block: Vec<u8> = (0..BLOCK_BYTES).map(|index| (index * 31) as u8).collect();
     let mut left = bytes;
     while left > 0 {
         let piece = left.min(BLOCK_BYTES as u64) as usize;

@@ -135,12 +135,13 @@ fn begin() -> Result<(Runtime, SocketAddr), String> {
 
 fn runtime() -> Result<Runtime, String> {
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build();
-    runtime.map_err(|error| format!("no runtime: {error}"))
+    runtime.map_err(|error| format!("cannot create the runtime: {error}"))
 }
 
 fn begin_at(address: &str) -> Result<(Runtime, SocketAddr), String> {
     let runtime = runtime()?;
-    let listener = runtime.block_on(TcpListener::bind(address)).map_err(|error| format!("no port: {error}"))?;
+    let listener =
+        runtime.block_on(TcpListener::bind(address)).map_err(|error| format!("cannot bind a port: {error}"))?;
     let target = listener.local_addr().map_err(|error| error.to_string())?;
     runtime.spawn(load::serve(Arc::new(listener)));
     Ok((runtime, target))
@@ -149,7 +150,7 @@ fn begin_at(address: &str) -> Result<(Runtime, SocketAddr), String> {
 /// Starts every tool that is installed, and compares them.
 fn compare(chosen: &[&str], size: Size, report: &mut Report) -> Result<(), String> {
     let (runtime, target) = begin()?;
-    let directory = tempfile::tempdir().map_err(|error| format!("no directory: {error}"))?;
+    let directory = tempfile::tempdir().map_err(|error| format!("cannot create a temporary directory: {error}"))?;
     let mut tools = vec![tools::raw(target)];
     let starters: [Starter; 3] = [tools::stunnel, tools::rathole, tools::iroh];
     for start in starters {

@@ -41,8 +41,8 @@ pub(crate) fn measure(
     runtime.block_on(tool.stop());
     let (usual, drained) = measured?;
     let rows = [
-        Row("small flows as usual", &usual.kept, None),
-        Row("small flows in a drain", &drained.kept, Some((0.99, 20.0))),
+        Row("small flows, baseline", &usual.kept, None),
+        Row("small flows during a drain", &drained.kept, Some((0.99, 20.0))),
         Row("drains during which the machine paused", &drained.left_out, None),
     ];
     gaps::report_results(report, packets, "moves", "The longest round trip of a message", &rows);
@@ -52,12 +52,12 @@ pub(crate) fn measure(
 /// The longest pauses in milliseconds: before each drain, and during the drain.
 async fn samples(tool: &mut Tool, moves: u32) -> Result<(Gaps, Gaps), String> {
     let (mut flows, longest_us) = load::busy_flows(tool.address, FLOWS);
-    let fleet = tool.fleet().ok_or("nothing to drain")?;
+    let fleet = tool.fleet().ok_or("this tool has no relay to drain")?;
     let mut usual = Gaps::default();
     let mut gaps = Gaps::default();
     let meter = Meter::new(longest_us, moves as usize);
     while gaps.kept.len() < moves as usize {
-        let what = "a relay carries the flows, and another one could";
+        let what = "one relay carries the flows and another relay is available";
         let ready = |seen: &NodeStatus| seen.in_use().is_some() && seen.has_spares();
         let seen = fleet.wait_until(CONSUMER, what, READY_WITHIN, ready).await.map_err(|error| failure_text(&error))?;
         let relay = seen.in_use().unwrap_or_default().to_owned();

@@ -41,7 +41,7 @@ const GIVE_UP_AFTER: Duration = Duration::from_mins(3);
 const SESSION_CLOSED: &str = "session closed";
 
 pub(crate) fn measure(rest: &Rest<'_>, report: &mut Report) -> Result<(), String> {
-    let &(count, relay_count) = rest.size.fleets.last().ok_or("no fleet is planned")?;
+    let &(count, relay_count) = rest.size.fleets.last().ok_or("no fleet size is configured")?;
     connections_max();
     let mut cluster = GrowingCluster::found(None)?;
     let relays = (1..relay_count).map(|_| cluster.add_relay()).collect::<Result<Vec<Node>, String>>()?;
@@ -71,7 +71,8 @@ pub(crate) fn measure(rest: &Rest<'_>, report: &mut Report) -> Result<(), String
     // Every other node had a session with the dead relay.
     let closed_by_death = (sessions_closed(&cluster) - closed_by_joins).saturating_sub(count + relay_count - 1);
 
-    let mut table = Table::new(["", "until all flows answer, s", "until rest, s", "sessions lost with live relays"]);
+    let mut table =
+        Table::new(["", "time until all flows respond, s", "time until idle, s", "sessions lost with live relays"]);
     let rows = [
         (format!("{count} nodes join"), all_joined, all_joined + after_joins, closed_by_joins),
         (format!("one of {relay_count} relays dies"), answered, after_death, closed_by_death),
@@ -81,9 +82,9 @@ pub(crate) fn measure(rest: &Rest<'_>, report: &mut Report) -> Result<(), String
         json.push(json!({ "event": event, "flows_seconds": answered, "rest_seconds": rest, "sessions_lost": closed }));
         table.row([event, format!("{answered:.1}"), format!("{rest:.0}"), closed.to_string()]);
     }
-    report.part("overload", "A fleet at one priority", &table, json!(json));
+    report.part("overload", "A fleet whose processes all have the same CPU priority", &table, json!(json));
     println!("  the slowest node took {slowest:.1} s from its token to its first response");
-    report.goal("until the fleet rests after a relay's death", after_death, 60.0, " s");
+    report.goal("time until the fleet is idle after a relay dies", after_death, 60.0, " s");
     Ok(())
 }
 
@@ -97,24 +98,24 @@ fn join_all(
     let began = Instant::now();
     let first = cluster.next().0;
     let joined: Vec<OnceLock<()>> = (0..count).map(|_| OnceLock::new()).collect();
-    let join = |place: usize| {
-        let node = Node(first + place);
+    let join = |index: usize| {
+        let node = Node(first + index);
         let began = Instant::now();
         let process = cluster.join(node, "node");
-        joined[place].get_or_init(|| ());
+        joined[index].get_or_init(|| ());
         let link = |before: usize| {
             joined[before].wait();
             rest.connect(cluster.link(node, Node(first + before), rest.target)?, 1)
         };
         // The process keeps running if its link fails, so that no other node fails as a result.
         let flow =
-            process.as_ref().map_err(String::clone).and_then(|_| place.checked_sub(1).map_or(Ok(Vec::new()), link));
-        (process, flow.inspect_err(|reason| eprintln!("  node {place}: {reason}")), began.elapsed())
+            process.as_ref().map_err(String::clone).and_then(|_| index.checked_sub(1).map_or(Ok(Vec::new()), link));
+        (process, flow.inspect_err(|reason| eprintln!("  node {index}: {reason}")), began.elapsed())
     };
     let ended: Vec<_> = thread::scope(|scope| {
-        let start = |place: usize| {
-            thread::sleep((began + JOIN_EVERY * place as u32).saturating_duration_since(Instant::now()));
-            scope.spawn(move || join(place))
+        let start = |index: usize| {
+            thread::sleep((began + JOIN_EVERY * index as u32).saturating_duration_since(Instant::now()));
+            scope.spawn(move || join(index))
         };
         let threads: Vec<_> = (0..count).map(start).collect();
         threads.into_iter().map(|thread| thread.join().expect("the join thread panicked")).collect()

@@ -68,10 +68,10 @@ impl Rest<'_> {
             (many, Group::of_nodes(&cluster, &[hub]), Some(2_000.0)),
             ("a relay of these nodes".to_owned(), Group::of_nodes(&cluster, &relays), None),
         ];
-        let directory = tempfile::tempdir().map_err(|error| format!("no directory: {error}"))?;
+        let directory = tempfile::tempdir().map_err(|error| format!("cannot create a temporary directory: {error}"))?;
         let tunnels = self.tunnels(directory.path(), 1)?;
         if !tunnels.is_empty() {
-            rows.push(("an end of one ssh -L with keepalives".to_owned(), Group::of_tunnels(&tunnels, 2), None));
+            rows.push(("one end of an ssh -L tunnel with keepalives".to_owned(), Group::of_tunnels(&tunnels, 2), None));
         }
         let (named, groups): (Vec<_>, Vec<_>) =
             rows.into_iter().map(|(name, group, goal)| ((name, goal), group)).unzip();
@@ -87,7 +87,7 @@ impl Rest<'_> {
             table.row(usage.cells(name.clone()));
             json.push(usage.json(name));
         }
-        report.part("rest", "At rest, with three relays", &table, json!(json));
+        report.part("rest", "Idle usage with three relays", &table, json!(json));
         for ((name, goal), usage) in named.iter().zip(&usages) {
             if let Some(goal) = goal {
                 report.goal(&format!("traffic of {name}"), usage.bytes_per_second, *goal, " B/s");
@@ -117,10 +117,10 @@ impl Rest<'_> {
             while nodes.len() < node_count {
                 nodes.push(cluster.add_node()?);
             }
-            for place in first_new..node_count {
+            for index in first_new..node_count {
                 let began = Instant::now();
-                let connected = self.connect(cluster.link(nodes[place], nodes[place - 1], self.target)?, 1);
-                open.extend(connected.map_err(|reason| format!("{reason}; {}", cluster.log(nodes[place])))?);
+                let connected = self.connect(cluster.link(nodes[index], nodes[index - 1], self.target)?, 1);
+                open.extend(connected.map_err(|reason| format!("{reason}; {}", cluster.log(nodes[index])))?);
                 added_ms.push(began.elapsed().as_secs_f64() * 1e3);
             }
             let link_add_ms = median(&added_ms[added_ms.len().saturating_sub(TIMED_LINKS)..]);
@@ -128,7 +128,8 @@ impl Rest<'_> {
             let mut names = vec!["a node", "a relay", "the leader, with its relay"];
             let mut groups =
                 Vec::from([&nodes[..], &relays, &[Node::LEADER]].map(|members| Group::of_nodes(&cluster, members)));
-            let directory = tempfile::tempdir().map_err(|error| format!("no directory: {error}"))?;
+            let directory =
+                tempfile::tempdir().map_err(|error| format!("cannot create a temporary directory: {error}"))?;
             let tunnels = self.tunnels(directory.path(), if node_count < GOAL_NODES { open.len() } else { 0 })?;
             if !tunnels.is_empty() {
                 names.push("a host with two ssh -L and keepalives");
@@ -145,7 +146,7 @@ impl Rest<'_> {
             } else {
                 println!("  CPU of all processes: {cores:.2} cores");
             }
-            report.goal("from `link add` to the first answer", link_add_ms, 1_000.0, " ms");
+            report.goal("time from `link add` to the first response", link_add_ms, 1_000.0, " ms");
             println!();
             let rows: Vec<_> = names.iter().zip(&usages).map(|(name, usage)| usage.json(name)).collect();
             json.push(json!({
@@ -160,10 +161,10 @@ impl Rest<'_> {
         let longest = self.runtime.block_on(load::use_each(&mut open));
         let longest =
             longest.map_err(|error| format!("a flow did not survive the loss of its relay: {error}"))?.as_secs_f64();
-        let mut table = Table::new(["flows", "relays killed", "until all have answered, s"]);
+        let mut table = Table::new(["flows", "relays killed", "time until all respond, s"]);
         table.row([flows.to_string(), killed.to_string(), format!("{longest:.2}")]);
         report.part("scale", "After relays have died", &table, json!({ "fleets": json, "failover_seconds": longest }));
-        report.goal("until all flows move again", longest, 5.0, " s");
+        report.goal("time until all flows resume", longest, 5.0, " s");
         Ok(())
     }
 
@@ -177,7 +178,8 @@ impl Rest<'_> {
     fn tunnels(&self, directory: &Path, count: usize) -> Result<Vec<Tool>, String> {
         let start = |number: usize| {
             let own = directory.join(number.to_string());
-            let made = std::fs::create_dir(&own).map_err(|error| format!("no directory: {error}"));
+            let made =
+                std::fs::create_dir(&own).map_err(|error| format!("cannot create a temporary directory: {error}"));
             made.and_then(|()| ssh::forward(&own, self.target)).transpose()
         };
         (0..count).map_while(start).collect()

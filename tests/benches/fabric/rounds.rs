@@ -50,9 +50,9 @@ pub(crate) fn in_turn(cases: &[Case<'_>], rounds: u32) -> Result<Vec<Series>, St
     let mut all: Vec<Series> = cases.iter().map(empty).collect();
     let mut order: Vec<usize> = (0..cases.len()).collect();
     for _ in 0..rounds {
-        for &place in &order {
-            let case = &cases[place];
-            all[place].samples.push(steady(&case.name, || sample(case))?.value);
+        for &index in &order {
+            let case = &cases[index];
+            all[index].samples.push(steady(&case.name, || sample(case))?.value);
         }
         order.reverse();
     }
@@ -75,19 +75,19 @@ impl Series {
 
     /// The CPU of the tool's relay or proxy in each round, if it has one.
     pub(crate) fn relay_cpu(&self) -> Option<Vec<f64>> {
-        let place = self.parts.iter().position(|part| ["relay", "proxy"].contains(part))?;
-        Some(self.samples.iter().map(|sample| sample.cpu[place]).collect())
+        let index = self.parts.iter().position(|part| ["relay", "proxy"].contains(part))?;
+        Some(self.samples.iter().map(|sample| sample.cpu[index]).collect())
     }
 
     /// The median of one of the load's figures.
-    pub(crate) fn figure(&self, place: usize) -> f64 {
-        median(&self.samples.iter().map(|sample| sample.figures[place]).collect::<Vec<f64>>())
+    pub(crate) fn figure(&self, index: usize) -> f64 {
+        median(&self.samples.iter().map(|sample| sample.figures[index]).collect::<Vec<f64>>())
     }
 
     /// The median CPU of each part.
     pub(crate) fn cpu_by_part(&self) -> ByPart {
-        let of = |place: usize| median(&self.samples.iter().map(|sample| sample.cpu[place]).collect::<Vec<f64>>());
-        ByPart(self.parts.iter().enumerate().map(|(place, part)| (*part, of(place))).collect())
+        let of = |index: usize| median(&self.samples.iter().map(|sample| sample.cpu[index]).collect::<Vec<f64>>());
+        ByPart(self.parts.iter().enumerate().map(|(index, part)| (*part, of(index))).collect())
     }
 }
 

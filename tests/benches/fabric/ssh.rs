@@ -17,7 +17,7 @@ use crate::{
     wan,
 };
 
-const VERIFIES: &str = "the host's key and the user's, once";
+const VERIFIES: &str = "the host key and the user key, once";
 
 /// The programs, and the directory of their keys and settings.
 struct OpenSsh {
@@ -41,7 +41,8 @@ impl OpenSsh {
             }
         }
         let [host, user, known] = ["host", "user", "known"].map(|name| this.file(name).display().to_string());
-        let public = fs::read_to_string(this.file("host.pub")).map_err(|error| format!("no key: {error}"))?;
+        let public = fs::read_to_string(this.file("host.pub"))
+            .map_err(|error| format!("cannot read the host's public key: {error}"))?;
         write(&this.file("known"), &format!("* {public}"))?;
         let server = format!(
             "HostKey {host}\nAuthorizedKeysFile {user}.pub\nStrictModes no\nUsePAM no\nPidFile none\n\

@@ -18,7 +18,7 @@ pub(crate) fn measure(kills: u32, packets: Packets, report: &mut Report) -> Resu
     // The proxies do not forward TCP.
     let far = if packets == Packets::OverUdp { Some(stalls(kills, 20)?) } else { None };
     let mut rows = vec![Row("small flows after a kill", &near, Some((0.99, 80.0)))];
-    rows.extend(far.as_ref().map(|far| Row("the same with 20 ms of round trip", far, Some((0.99, 300.0)))));
+    rows.extend(far.as_ref().map(|far| Row("small flows after a kill, 20 ms round trip", far, Some((0.99, 300.0)))));
     gaps::report_results(report, packets, "stall", "How long flows stall", &rows);
     Ok(())
 }
@@ -48,7 +48,7 @@ fn stalls(kills: u32, round_trip_ms: u32) -> Result<Vec<f64>, String> {
         .output()
         .map_err(|error| format!("cannot start {program}: {error}"))?;
     let parsed: Value = serde_json::from_slice(&output.stdout).map_err(|error| {
-        format!("the demonstration told no JSON: {error}\n{}", String::from_utf8_lossy(&output.stderr))
+        format!("the demo did not print valid JSON: {error}\n{}", String::from_utf8_lossy(&output.stderr))
     })?;
     if !output.status.success() {
         return Err(format!("the demo failed: {}", parsed["error"]));

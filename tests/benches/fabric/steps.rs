@@ -164,15 +164,15 @@ impl Comparison<'_> {
             }));
         }
         report.part("bulk", "A transfer", &table, json!(json));
-        goals(&all, |series| Some(series.cpu()), "CPU for a byte of a transfer", 2.1, report);
+        goals(&all, |series| Some(series.cpu()), "CPU per byte transferred", 2.1, report);
         let eight_to_one = |name| Some(ratios(&find(&all, &eight_flows(name))?.cpu(), &find(&all, name)?.cpu()));
         if let Some(ratios) = eight_to_one(POSTROAD) {
-            rounds::goal(report, "the same of 8 flows, as a multiple of one", &ratios, 1.0);
+            rounds::goal(report, "CPU per byte with 8 flows, relative to a single flow", &ratios, 1.0);
         }
         if let Some(ratios) = eight_to_one(HAPROXY) {
             println!("    HAProxy with 8 flows: {:.2} × a single flow", median(&ratios));
         }
-        goals(&all, Series::relay_cpu, "CPU of the relay alone for a byte", 0.45, report);
+        goals(&all, Series::relay_cpu, "relay CPU per byte", 0.45, report);
         for count in SPLITS {
             let name = self.split_name(BETWEEN_RELAYS, count);
             if let (Some(link), Some(ssh)) = (find(&all, &name), find(&all, &self.split_name(tools::SSH, count))) {
@@ -224,7 +224,7 @@ impl Comparison<'_> {
             }));
         }
         report.part("exchange", "Echoed messages", &table, json!(json));
-        goals(&many, |series| Some(series.cpu()), "CPU for an exchange of 64 flows", 2.3, report);
+        goals(&many, |series| Some(series.cpu()), "CPU per exchange with 64 flows", 2.3, report);
         Ok(())
     }
 
@@ -244,7 +244,7 @@ impl Comparison<'_> {
             json.push(json!({ "tool": series.name, "per_second": rate, "cpu_us": cpu, "parts": parts.json() }));
         }
         report.part("connections", "Connections opened, used once and closed", &table, json!(json));
-        goals(&all, |series| Some(series.cpu()), "CPU for a connection", 2.5, report);
+        goals(&all, |series| Some(series.cpu()), "CPU per connection", 2.5, report);
         Ok(())
     }
 
@@ -264,7 +264,7 @@ impl Comparison<'_> {
                 ours = parts.0;
             }
         }
-        report.part("idle", "Memory of one more idle connection", &table, json!(json));
+        report.part("idle", "Memory per additional idle connection", &table, json!(json));
         for (part, kib) in ours {
             report.goal(&format!("memory of an idle flow, {part}"), kib, 8.0, " KiB");
         }
@@ -284,9 +284,9 @@ impl Comparison<'_> {
         drop(open);
         // Wait until every process has seen all these connections close.
         std::thread::sleep(REST);
-        let grown = |place: usize| resident[IDLE_BATCHES - 1][place] as f64 - resident[0][place] as f64;
-        let each = |place| grown(place) / 1024.0 / (batch * (IDLE_BATCHES - 1)) as f64;
-        Ok(ByPart(tool.parts.iter().enumerate().map(|(place, (part, _))| (*part, each(place))).collect()))
+        let grown = |index: usize| resident[IDLE_BATCHES - 1][index] as f64 - resident[0][index] as f64;
+        let each = |index| grown(index) / 1024.0 / (batch * (IDLE_BATCHES - 1)) as f64;
+        Ok(ByPart(tool.parts.iter().enumerate().map(|(index, (part, _))| (*part, each(index))).collect()))
     }
 }
 
@@ -309,14 +309,14 @@ fn goals(all: &[Series], figure: impl Fn(&Series) -> Option<Vec<f64>>, what: &st
     let of = |name: &str| find(all, name).and_then(&figure);
     let against = |other: &str| Some(ratios(&of(POSTROAD)?, &of(other)?));
     if let Some(ratios) = against(HAPROXY) {
-        rounds::goal(report, &format!("{what}, as a multiple of HAProxy's"), &ratios, factor);
+        rounds::goal(report, &format!("{what}, relative to HAProxy"), &ratios, factor);
     }
     if let Some(ratios) = against(tools::STUNNEL) {
         println!("  {what}: {:.2} × stunnel's", median(&ratios));
     }
     for other in tools::MUST_OUTPERFORM {
         if let Some(ratios) = against(other) {
-            rounds::goal(report, &format!("{what}, as a multiple of that of {other}"), &ratios, 1.0);
+            rounds::goal(report, &format!("{what}, relative to {other}"), &ratios, 1.0);
         }
     }
     if let (Some(link), Some(ssh)) = (of(BETWEEN_RELAYS), of(tools::SSH)) {
@@ -326,6 +326,6 @@ fn goals(all: &[Series], figure: impl Fn(&Series) -> Option<Vec<f64>>, what: &st
 
 /// Checks the goal for a link between two relays, relative to ssh.
 pub(crate) fn goal_between_relays(report: &mut Report, what: &str, ratios: &[f64]) {
-    let what = format!("{what} between relays, as a multiple of that of ssh -L");
+    let what = format!("{what} between relays, relative to ssh -L");
     rounds::goal(report, &what, ratios, BETWEEN_RELAYS_GOAL);
 }

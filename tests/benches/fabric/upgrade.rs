@@ -244,7 +244,7 @@ fn report_results(rows: &[Row], report: &mut Report) {
         });
         data.insert((*name).to_owned(), row);
     }
-    report.part("upgrade", "What applications notice of an upgrade", &table, data.into());
+    report.part("upgrade", "Impact of an upgrade on applications", &table, data.into());
     for Row { name, noticed, restarts, pause_goal_ms, .. } in rows {
         let Some(goal_ms) = pause_goal_ms else { continue };
         report.goal(&format!("{name}, flows lost"), noticed.lost as f64, 0.0, "");

@@ -91,13 +91,13 @@ fn device(networks: Networks, host: usize) -> Result<File, String> {
         let file = File::options().read(true).write(true).open("/dev/net/tun")?;
         let mut request = InterfaceRequest { name: [0; 16], flags: FLAGS, rest: [0; 22] };
         request.name[..3].copy_from_slice(b"wan");
-        #[allow(unsafe_code, reason = "no safe call makes a TUN device")]
+        #[allow(unsafe_code, reason = "there is no safe API for creating a TUN device")]
         // SAFETY: `TUNSETIFF` reads and writes one `ifreq`, which has at most 40 bytes. `request` has 40, each of them
         // initialized and valid with any value, and it is borrowed for the whole call.
         unsafe { ioctl(&file, Updater::<TUNSETIFF, _>::new(&mut request)) }?;
         std::io::Result::Ok(file)
     });
-    let file = opened.map_err(|error| format!("no TUN device: {error}"))?;
+    let file = opened.map_err(|error| format!("cannot open the TUN device: {error}"))?;
     for line in [format!("addr add {}/24 dev wan", address(host)), "link set wan txqueuelen 4096 up".to_owned()] {
         let status = networks.command(host, "ip").args(line.split(' ')).status();
         status.ok().filter(std::process::ExitStatus::success).ok_or_else(|| format!("ip {line} failed"))?;

@@ -44,12 +44,12 @@ struct Requests {
 const LOADS: [Requests; 3] = [
     Requests { name: "1 MB on a new connection", bytes: 1 << 20, keeps_connections: false },
     Requests { name: "100 kB on a new connection", bytes: 100 << 10, keeps_connections: false },
-    Requests { name: "100 kB on a kept connection", bytes: 100 << 10, keeps_connections: true },
+    Requests { name: "100 kB on a keep-alive connection", bytes: 100 << 10, keeps_connections: true },
 ];
 
 /// `echo` is the target of the other steps. A new fleet uses it to verify its first link.
 pub(crate) fn measure(runtime: &Runtime, echo: SocketAddr, size: Size, report: &mut Report) -> Result<(), String> {
-    let directory = tempfile::tempdir().map_err(|error| format!("no directory: {error}"))?;
+    let directory = tempfile::tempdir().map_err(|error| format!("cannot create a temporary directory: {error}"))?;
     let Some((_nginx, target)) = nginx(directory.path())? else { return Ok(()) };
     let Some(ssh) = ssh::forward(directory.path(), target)? else { return Ok(()) };
     let mut cluster = GrowingCluster::found(None)?;
@@ -71,7 +71,7 @@ pub(crate) fn measure(runtime: &Runtime, echo: SocketAddr, size: Size, report: &
     }
     std::thread::sleep(REST);
 
-    let mut table = Table::new(["from nginx, 8 at a time", "", "a second", "CPU µs", "of which"]);
+    let mut table = Table::new(["from nginx, 8 at a time", "", "requests/s", "CPU µs", "of which"]);
     let mut json = Vec::new();
     let mut goals = Vec::new();
     for requests in LOADS {
@@ -96,9 +96,9 @@ pub(crate) fn measure(runtime: &Runtime, echo: SocketAddr, size: Size, report: &
         let to_ssh = |series: &Series| ratios(&series.cpu(), &all[1].cpu());
         goals.push((requests.name, to_ssh(&all[2]), to_ssh(&all[0])));
     }
-    report.part("web", "Answers of a web server", &table, json!(json));
+    report.part("web", "Web server responses", &table, json!(json));
     for (name, through_third_host, between_ends) in goals {
-        rounds::goal(report, &format!("CPU for {name}, as a multiple of that of ssh -L"), &through_third_host, 1.0);
+        rounds::goal(report, &format!("CPU for {name}, relative to ssh -L"), &through_third_host, 1.0);
         goal_between_relays(report, &format!("CPU for {name}"), &between_ends);
     }
     runtime.block_on(between_relays.stop());

@@ -83,7 +83,7 @@ fn tls_config(site: &ComparedSite, protocol: &str) -> Arc<ClientConfig> {
 pub(crate) fn measure(site: &ComparedSite, report: &mut Report) -> Result<(), String> {
     let maximum = getrlimit(Resource::Nofile).maximum;
     setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum }).map_err(|error| error.to_string())?;
-    let mut table = Table::new(["KiB a connection", "HTTP/1.1", "with TLS", "HTTP/2"]);
+    let mut table = Table::new(["KiB per connection", "HTTP/1.1", "with TLS", "HTTP/2"]);
     let mut figures = Map::new();
     let mut own = [0.0; 3];
     for tool in site.tools.iter().filter(|tool| tool.name != FAR) {
@@ -112,7 +112,7 @@ pub(crate) fn measure(site: &ComparedSite, report: &mut Report) -> Result<(), St
     }
     report.part("idle", &format!("Memory of {CONNECTIONS} idle connections"), &table, figures.into());
     for ((kind, _), kib) in KINDS.into_iter().zip(own) {
-        report.goal(&format!("{kind}: an idle connection"), kib, GOAL_KIB, " KiB");
+        report.goal(&format!("{kind}: memory per idle connection"), kib, GOAL_KIB, " KiB");
     }
     Ok(())
 }

@@ -27,7 +27,7 @@ fn plan(step: &str, Tool { path, ports, .. }: &Tool) -> (&'static str, String, &
     match step {
         "https" => ("HTTP/1.1 with TLS, 64 connections", url("https", ports.tls, ""), "--h1 -c 64"),
         "h2" => ("HTTP/2 with TLS, 16 connections with 4 streams", url("https", ports.tls, ""), "-c 16 -m 4"),
-        "large" => ("Answers of 16 MiB, 2 connections", url("http", ports.plain, "/large"), "--h1 -c 2"),
+        "large" => ("16 MiB responses, 2 connections", url("http", ports.plain, "/large"), "--h1 -c 2"),
         "logged" => ("HTTP/1.1 with an access log, 64 connections", url("http", ports.logged, ""), "--h1 -c 64"),
         _ => ("HTTP/1.1, 64 connections", url("http", ports.plain, ""), "--h1 -c 64"),
     }
@@ -70,7 +70,7 @@ pub(crate) fn measure(site: &ComparedSite, step: &str, is_quick: bool, report: &
         median(&rounds.flat_map(|(_, rounds)| rounds).map(figure).collect::<Vec<_>>())
     };
     let ratio = |name: &str| of(name, |round| round.cpu_us) / of(NGINX, |round| round.cpu_us);
-    let mut table = Table::new(["", "CPU µs a request", "× nginx", "requests a second", "p99 ms"]);
+    let mut table = Table::new(["", "CPU µs per request", "× nginx", "requests/s", "p99 ms"]);
     let mut figures = Map::new();
     for Tool { name, .. } in &site.tools {
         let cpu = of(name, |sample| sample.cpu_us);

@@ -94,11 +94,11 @@ pub(crate) fn measure(report: &mut Report) -> Result<(), String> {
     for (count, goal_mb, options) in CROWDS {
         // Start new processes, because memory freed by an earlier load would hide the memory of the clients.
         let site = ComparedSite::listening_with(options)?;
-        let mut table = Table::new(["", "MB beyond rest, at most", "MB/s of a fast visitor", "the same alone"]);
+        let mut table = Table::new(["", "peak MB above idle", "fast client, MB/s", "fast client alone, MB/s"]);
         let mut figures = Vec::new();
         let mut own_mb = 0.0;
         for tool in site.tools.iter().filter(|tool| [NGINX, FAR].contains(&tool.name)) {
-            let failed = |error| format!("{count} visitors of {}: {error}", tool.name);
+            let failed = |error| format!("{count} clients of {}: {error}", tool.name);
             let at_rest = own_bytes(&tool.pids);
             let (peak_bytes, beside) = beside_crowd(tool, count).map_err(failed)?;
             sleep(Duration::from_secs(2));
@@ -110,8 +110,8 @@ pub(crate) fn measure(report: &mut Report) -> Result<(), String> {
                 own_mb = mb;
             }
         }
-        report.part(&format!("slow_{count}"), &format!("{count} visitors at 20 kB/s"), &table, json!(figures));
-        report.goal(&format!("{count} slow visitors: the memory of all nodes"), own_mb, goal_mb, " MB");
+        report.part(&format!("slow_{count}"), &format!("{count} clients at 20 kB/s"), &table, json!(figures));
+        report.goal(&format!("{count} slow clients: total memory of all nodes"), own_mb, goal_mb, " MB");
     }
     Ok(())
 }

@@ -133,7 +133,9 @@ impl Audience {
             }
             match self.viewers.iter().filter(|viewer| !holds(viewer)).count() {
                 0 => return Ok(()),
-                count if Instant::now() > until => return Err(format!("{count} viewers do not {what}")),
+                count if Instant::now() > until => {
+                    return Err(format!("timed out waiting for {count} viewers to {what}"));
+                }
                 _ => meanwhile(self),
             }
         }

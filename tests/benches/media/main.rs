@@ -64,15 +64,19 @@ fn measure(python: &Path, name: &str, load: Load, rounds: usize, report: &mut Re
     let p50 = median(&silences);
     let max = quantile(&silences, 1.0);
     let mut table = Table::new(["", "p50", "max"]);
-    table.row(["silence, s".to_owned(), format!("{p50:.2}"), format!("{max:.2}")]);
-    let title = format!("\nTheir relay is killed; objects are {} ms apart anyway", load.interval().as_millis());
+    table.row(["gap, s".to_owned(), format!("{p50:.2}"), format!("{max:.2}")]);
+    let title = format!(
+        "\nPlayback gap after the viewers' relay is killed (objects are normally {} ms apart)",
+        load.interval().as_millis()
+    );
     report.part(&format!("{name}_silence"), &title, &table, json!({ "p50_seconds": p50, "max_seconds": max }));
-    report.goal(&format!("{name}: the longest silence"), max, SILENCE_GOAL_SECONDS, " s");
+    report.goal(&format!("{name}: longest playback gap"), max, SILENCE_GOAL_SECONDS, " s");
     Ok(())
 }
 
 fn report_costs(name: &str, load: Load, rounds: &[Round], report: &mut Report) {
-    let mut table = Table::new(["", "CPU s/GB", "CPU ms/s a subscription", "CPU ms to join", "KiB a subscription"]);
+    let mut table =
+        Table::new(["", "CPU s/GB", "CPU ms/s per subscription", "CPU ms per join", "KiB per subscription"]);
     let mut data = json!({ "load": load });
     let mut row = |tool: &str, of: fn(&Round) -> Cost| {
         let cost = Cost::median(&rounds.iter().map(of).collect::<Vec<_>>());
@@ -92,5 +96,10 @@ fn report_costs(name: &str, load: Load, rounds: &[Round], report: &mut Report) {
     let kbit = load.objects_per_second * load.object_bytes * 8 / 1_000;
     report.part(name, &format!("\n{} viewers at {kbit} kbit/s; every byte has arrived", load.viewers), &table, data);
     let ratio = own.cpu_seconds_per_gb / relay.cpu_seconds_per_gb;
-    report.goal(&format!("{name}: CPU a GB and a subscription, against the relay alone"), ratio, RATIO_GOAL, "×");
+    report.goal(
+        &format!("{name}: CPU per GB and per subscription, relative to the relay alone"),
+        ratio,
+        RATIO_GOAL,
+        "×",
+    );
 }

@@ -258,10 +258,10 @@ pub(crate) fn run(is_quick: bool) {
     let mut report = Report::default();
     measure(&mut report, &env, "with-key", "with `order: start-first`", true);
     if !is_quick {
-        measure(&mut report, &env, "without-key", "without the key", false);
+        measure(&mut report, &env, "without-key", "without `order: start-first`", false);
         drop(env);
         if env::var_os("POSTROAD_RELEASES").is_none() {
-            note("POSTROAD_RELEASES names no directory with the program of release 0.3.0");
+            note("POSTROAD_RELEASES is not set to a directory with the binary of release 0.3.0");
         } else if let Some(env) = start_host(Release::Fourth) {
             measure(&mut report, &env, "previous", "with release 0.3.0", false);
         }

@@ -67,7 +67,12 @@ fn compare(report: &mut Report, what: &str, counts: [usize; 2], seconds: [f64; 2
         table.row([count.to_string(), format!("{seconds:.3}")]);
     }
     report.part(what, &format!("\n{what}"), &table, json!({ "counts": counts, "seconds": seconds }));
-    report.goal(&format!("{what}, {} to {}", counts[1], counts[0]), seconds[1] / seconds[0], ratio_max, " ×");
+    report.goal(
+        &format!("{what}, time for {} relative to {}", counts[1], counts[0]),
+        seconds[1] / seconds[0],
+        ratio_max,
+        " ×",
+    );
 }
 
 fn report_rest(report: &mut Report, without_sites: &[f64; 6], with_sites: &[f64; 6]) {
@@ -82,6 +87,6 @@ fn report_rest(report: &mut Report, without_sites: &[f64; 6], with_sites: &[f64;
         table.row([(*name).to_owned(), format!("{before:.2}"), format!("{node:.2}"), format!("{ratio:.1}")]);
         table.row(["  its keepers".to_owned(), "-".to_owned(), format!("{keepers:.2}"), String::new()]);
     }
-    report.part("rest", "\nCPU time at rest", &table, json!({ "before": without_sites, "after": with_sites }));
-    report.goal(&format!("CPU time of the worst node, {SITES} idle sites to none"), worst, 5.0, " ×");
+    report.part("rest", "\nIdle CPU time", &table, json!({ "before": without_sites, "after": with_sites }));
+    report.goal(&format!("CPU time of the worst node with {SITES} idle sites, relative to no sites"), worst, 5.0, " ×");
 }

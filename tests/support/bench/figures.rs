@@ -6,8 +6,8 @@ pub fn quantile(values: &[f64], share: f64) -> f64 {
     sorted.sort_by(f64::total_cmp);
     let last = sorted.len().saturating_sub(1);
     // Round up, so that the p99 of a small sample is its maximum.
-    let place = (last as f64 * share.clamp(0.0, 1.0)).ceil() as usize;
-    sorted.get(place).copied().unwrap_or(0.0)
+    let index = (last as f64 * share.clamp(0.0, 1.0)).ceil() as usize;
+    sorted.get(index).copied().unwrap_or(0.0)
 }
 
 /// Returns the median, or 0 if there are no values.

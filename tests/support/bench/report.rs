@@ -31,9 +31,9 @@ impl fmt::Display for Table {
         let widths: Vec<usize> = (0..columns).map(width).collect();
         for row in &self.rows {
             let mut line = String::new();
-            for (place, (cell, width)) in row.iter().zip(&widths).enumerate() {
+            for (index, (cell, width)) in row.iter().zip(&widths).enumerate() {
                 // Names are left-aligned and numbers are right-aligned.
-                let cell = if place == 0 { format!("{cell:<width$}") } else { format!("  {cell:>width$}") };
+                let cell = if index == 0 { format!("{cell:<width$}") } else { format!("  {cell:>width$}") };
                 line.push_str(&cell);
             }
             writeln!(f, "{}", line.trim_end())?;

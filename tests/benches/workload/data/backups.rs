@@ -75,7 +75,7 @@ pub(super) fn run(report: &mut Report, divisor: usize) {
     let json = rows.map(|(what, own, alone)| json!({ "what": what, "seconds": own, "restic_seconds": alone }));
     report.part("backup", "\nBackups under pgbench, and a restore", &table, json!(json));
     for (what, own, alone) in rows {
-        report.goal(&format!("{what} against restic alone"), own / alone, 1.3, " times");
+        report.goal(&format!("{what}, relative to restic alone"), own / alone, 1.3, " times");
     }
     report_verification(report, &storage);
 }

@@ -112,12 +112,11 @@ fn pauses(report: &mut Report, pair: &Pair, seconds: usize) {
     let slowest = latencies.fold(0.0, f64::max) / 1e6;
     let rate = number_after(&printed, "tps =");
     let longest = quantile(&pauses, 1.0);
-    let mut table =
-        Table::new(["copies", "median pause", "longest pause", "transactions a second", "slowest", "failed"]);
+    let mut table = Table::new(["copies", "median pause", "longest pause", "transactions/s", "slowest", "failed"]);
     let [median, most, latency] = [median(&pauses), longest, slowest].map(|seconds| format!("{seconds:.2} s"));
     table.row([pauses.len().to_string(), median, most, format!("{rate:.0}"), latency, failed.to_string()]);
     let json = json!({ "pause_seconds": pauses, "tps": rate, "slowest_seconds": slowest, "failed": failed });
-    report.part("pause", &format!("\nCopies under {CLIENTS} clients of pgbench"), &table, json);
+    report.part("pause", &format!("\nCopies under load from {CLIENTS} pgbench clients"), &table, json);
     report.goal("the longest pause", longest, 1.0, " s");
     report.goal("failed requests", failed, 0.0, "");
 }
@@ -168,9 +167,9 @@ fn gap(report: &mut Report, pair: &Pair) {
     let stop = between(pair, "received fast shutdown request", "database system is shut down");
     let start = between(pair, "starting PostgreSQL", "ready to accept connections");
     let added = gap - stop - start;
-    let mut table = Table::new(["gap", "its own stop", "its own start", "Postroad's part", "rsync after the stop"]);
+    let mut table = Table::new(["gap", "database stop", "database start", "Postroad's part", "rsync after the stop"]);
     table.row([gap, stop, start, added, rest].map(|seconds| format!("{seconds:.2} s")));
     let json = json!({ "gap_seconds": gap, "stop_seconds": stop, "start_seconds": start, "rsync_seconds": rest });
     report.part("gap", "\nA move under pgbench: the longest time without an acknowledged write", &table, json);
-    report.goal("the gap without the database's own stop and start", added, 10.0, " s");
+    report.goal("the gap, excluding the database's stop and start time", added, 10.0, " s");
 }

@@ -136,16 +136,16 @@ fn measure(report: &mut Report, name: &str, scale: usize, hour: u64, is_busy: bo
     let links = beyond(&earlier.files, &newest.files);
     let blocks = beyond(&earlier.blocks, &newest.blocks);
     let kept = status["earlier_bytes"].as_f64().unwrap() / MB;
-    let mut table = Table::new(["data", "copies", "a tree of links", "blocks", "Postroad", "Postroad at most"]);
+    let mut table = Table::new(["data", "copies", "hard-link tree", "blocks", "Postroad", "Postroad peak"]);
     let size = |megabytes: f64| format!("{megabytes:.0} MB");
     table.row([size(data), ids.len().to_string(), size(links), size(blocks), size(kept), size(peak.max(kept))]);
     let json = json!({
         "data_mb": data, "copies": ids.len(), "links_mb": links, "blocks_mb": blocks, "kept_mb": kept, "peak_mb": peak,
     });
-    let title = if is_busy { "under pgbench at full speed" } else { "of a larger database of which little changes" };
-    report.part(name, &format!("\nThe room for the earlier copies {title}"), &table, json);
+    let title = if is_busy { "under pgbench at full speed" } else { "of a larger database with few changes" };
+    report.part(name, &format!("\nDisk space used by the earlier copies {title}"), &table, json);
     // The standby could also meet this limit by dropping copies, but the number of copies would reveal that.
-    report.goal("the room against the data", peak.max(kept) / data, 2.0, " times");
+    report.goal("disk space relative to the data size", peak.max(kept) / data, 2.0, " times");
 }
 
 pub(super) fn run(report: &mut Report, divisor: usize) {

@@ -110,7 +110,7 @@ pub(super) fn copies(report: &mut Report, divisor: usize, has_later: bool) {
     table.row(found.row(small.0 + large.0));
     let size = (small.0 * small.1 + large.0 * large.1) as f64 / MB;
     report.part("first", &format!("The first copy of {size:.0} MB"), &table, found.json());
-    report.goal("the first copy's time against rsync's", found.seconds / found.rsync.synced, 1.0, " times");
+    report.goal("time of the first copy, relative to rsync", found.seconds / found.rsync.synced, 1.0, " times");
     report.goal("a node's memory", found.memory, 100.0, " MB");
     if !has_later {
         return;
@@ -138,8 +138,8 @@ pub(super) fn copies(report: &mut Report, divisor: usize, has_later: bool) {
     let mut table = Table::new(["changed blocks", "Postroad", "rsync"]);
     table.row([changed, by_postroad, by_rsync].map(|megabytes| format!("{megabytes:.1} MB")));
     let json = json!({ "changed_mb": changed, "sent_mb": by_postroad, "rsync_sent_mb": by_rsync });
-    report.part("later", "\nA later copy: all bytes on the standby's cable", &table, json);
-    report.goal("the bytes against the changed blocks", by_postroad / changed, 2.0, " times");
+    report.part("later", "\nAn incremental copy: total network traffic of the standby", &table, json);
+    report.goal("traffic relative to the size of the changed blocks", by_postroad / changed, 2.0, " times");
 }
 
 /// Measures the first copy of a set of files, and of ten times as many files.
@@ -152,7 +152,7 @@ pub(super) fn growth(report: &mut Report, divisor: usize) {
         table.row(found.row(count));
         found
     });
-    report.part("files", "\nFirst copies of files of 1 kB", &table, json!([few.json(), many.json()]));
-    report.goal("the time for ten times the files", many.seconds / few.seconds, 10.0, " times");
-    report.goal("the memory for ten times the files", many.memory / few.memory, 10.0, " times");
+    report.part("files", "\nFirst copies of 1 kB files", &table, json!([few.json(), many.json()]));
+    report.goal("growth in time with ten times as many files", many.seconds / few.seconds, 10.0, " times");
+    report.goal("growth in memory with ten times as many files", many.memory / few.memory, 10.0, " times");
 }
