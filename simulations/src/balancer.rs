@@ -76,7 +76,7 @@ pub fn run(seed: u64, settings: Settings) -> Outcomes {
     });
     let ended = world
         .map_err(|error| error.to_string())
-        .and_then(|world| world.join().unwrap_or_else(|_| Err("the world panicked".to_owned())));
+        .and_then(|world| world.join().unwrap_or_else(|_| Err("the simulation panicked".to_owned())));
     ended.unwrap_or_else(|error| Outcomes {
         findings: vec![error],
         hash: 0,
@@ -197,9 +197,11 @@ fn check_connections(balancers: &[Arc<BalancerHandle>], check: &BalancerCheck) {
 async fn healthy(number: usize, balancer: &BalancerHandle, primaries: &[usize], check: &BalancerCheck) {
     let status = match balancer.status().await {
         Ok(status) => status,
-        Err(error) => return check.found(format!("balancer {number} does not answer: {error}")),
+        Err(error) => return check.found(format!("balancer {number} does not respond: {error}")),
     };
-    let [primary] = primaries else { return check.found(format!("the world has primaries {primaries:?} at its end")) };
+    let [primary] = primaries else {
+        return check.found(format!("expected one primary at the end of the run, found {primaries:?}"));
+    };
     if status.primary != Some(name(*primary)) {
         let reason = status.no_primary.unwrap_or_default();
         check.found(format!(

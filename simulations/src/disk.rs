@@ -256,11 +256,11 @@ impl Content {
 
 impl State {
     /// Counts an operation; returns whether power fails in it.
-    fn count(&mut self, kind: u8, place: u64, data: &[u8]) -> bool {
+    fn count(&mut self, kind: u8, offset: u64, data: &[u8]) -> bool {
         self.counts.operations += 1;
         self.counts.bytes += data.len() as u64;
         let mut digest = self.counts.digest;
-        for byte in [kind].iter().chain(&place.to_le_bytes()).chain(data) {
+        for byte in [kind].iter().chain(&offset.to_le_bytes()).chain(data) {
             digest = (digest ^ u64::from(*byte)).wrapping_mul(0x0100_0000_01B3).rotate_left(5);
         }
         self.counts.digest = digest;
@@ -304,7 +304,7 @@ impl SimFile {
         result
     }
 
-    fn change(&self, kind: u8, place: u64, data: &[u8], len: u64, change: Change) -> io::Result<()> {
+    fn change(&self, kind: u8, offset: u64, data: &[u8], len: u64, change: Change) -> io::Result<()> {
         self.with(|state, content| {
             match state.failure {
                 Some(Failure::Full) if len > content.seen.len() as u64 => {
@@ -314,7 +314,7 @@ impl SimFile {
                 Some(Failure::Writes) => return Err(broken()),
                 _ => {}
             }
-            let stops = state.count(kind, place, data);
+            let stops = state.count(kind, offset, data);
             content.change(change);
             if stops { Err(io::Error::other("power has failed")) } else { Ok(()) }
         })

@@ -108,9 +108,9 @@ impl Inner {
 /// Finds the first difference between two event logs. Returns the 1-based line number and each log's line, if any.
 #[must_use]
 pub fn difference<'a>(one: &'a [String], other: &'a [String]) -> Option<(usize, Option<&'a str>, Option<&'a str>)> {
-    let place = one.iter().zip(other).position(|(here, there)| here != there);
-    let place = place.or_else(|| (one.len() != other.len()).then(|| one.len().min(other.len())))?;
-    Some((place + 1, one.get(place).map(String::as_str), other.get(place).map(String::as_str)))
+    let index = one.iter().zip(other).position(|(here, there)| here != there);
+    let index = index.or_else(|| (one.len() != other.len()).then(|| one.len().min(other.len())))?;
+    Some((index + 1, one.get(index).map(String::as_str), other.get(index).map(String::as_str)))
 }
 
 #[cfg(test)]

@@ -104,7 +104,9 @@ impl Growth {
 
         let after = world.replicas.running(&name);
         if after.is_some() != should_outlive || is_promised != should_outlive {
-            return Err(format!("without control nodes {after:?} runs; it was promised to run: {is_promised}"));
+            return Err(format!(
+                "running replica after the loss of the control nodes: {after:?}; predicted to survive: {is_promised}"
+            ));
         }
         let has_lost_host = (0..CONTROLS).any(|index| host(index) == before.0);
         if should_outlive && !has_lost_host && after != Some(before) {
@@ -232,7 +234,7 @@ async fn until(what: &str, is_there: impl Fn() -> bool) -> Result<(), String> {
     let deadline = Instant::now() + WAIT_TIMEOUT;
     while !is_there() {
         if Instant::now() >= deadline {
-            return Err(format!("{what} did not come within {} s", WAIT_TIMEOUT.as_secs()));
+            return Err(format!("timed out waiting for {what} after {} s", WAIT_TIMEOUT.as_secs()));
         }
         sleep(Duration::from_millis(20)).await;
     }

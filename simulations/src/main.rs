@@ -206,7 +206,7 @@ fn play(file: &RecordingFile) -> Result<bool, String> {
     }
     let RecordingFile { behavior, path, node, .. } = file;
     match &played.difference {
-        None => eprintln!("{} turns of {behavior} {path} on {node}: the same effects as then", played.turns),
+        None => eprintln!("{} turns of {behavior} {path} on {node}: the effects match the recording", played.turns),
         Some(difference) => eprintln!("{behavior} {path} on {node}: {difference}"),
     }
     Ok(played.difference.is_none())
@@ -245,7 +245,7 @@ fn run_seeds(first: u64, count: u64, options: Options) -> Result<bool, String> {
         report.is_good()
     });
     let speed = lasted / f64::max(took, 1e-9);
-    println!("{seeds} seeds, {lasted:.0} virtual seconds, {speed:.1} a second of each processor");
+    println!("{seeds} seeds, {lasted:.0} virtual seconds, {speed:.1} virtual seconds per second per CPU");
     let Some(report) = bad else { return Ok(true) };
     // The cause of a planted defect is known.
     if options.mutation.is_some() {
@@ -259,10 +259,10 @@ fn run_seeds(first: u64, count: u64, options: Options) -> Result<bool, String> {
 }
 
 fn compare(seed: u64) -> Result<bool, String> {
-    let own = std::env::current_exe().map_err(|error| format!("this program cannot find its own file: {error}"))?;
+    let own = std::env::current_exe().map_err(|error| format!("cannot find the path of this executable: {error}"))?;
     let event_log = || {
         let output = Command::new(&own).args(["replay", &seed.to_string()]).output();
-        let output = output.map_err(|error| format!("{} did not run: {error}", own.display()))?;
+        let output = output.map_err(|error| format!("cannot run {}: {error}", own.display()))?;
         let text = String::from_utf8_lossy(&output.stdout);
         Ok::<_, String>(text.lines().map(str::to_owned).collect::<Vec<_>>())
     };
@@ -271,7 +271,7 @@ fn compare(seed: u64) -> Result<bool, String> {
     match difference(&one, &other) {
         None if one.is_empty() => Err(format!("seed {seed} left no event log")),
         None => {
-            println!("seed {seed}: {} lines, the same in two processes", one.len());
+            println!("seed {seed}: {} lines, identical in both processes", one.len());
             Ok(true)
         }
         Some((line, here, there)) => {
@@ -320,10 +320,10 @@ fn compare_sizes(nodes: usize, relays: Option<usize>) -> Result<bool, String> {
 fn search_leases(first: u64, count: u64, defect: Option<lease::Defect>) -> bool {
     let total = lease::sweep(first, count, defect);
     let lease::Total { worlds, faults, starts, broken } = &total;
-    println!("{worlds} worlds with {faults} faults and {starts} starts");
+    println!("{worlds} runs with {faults} faults and {starts} starts");
     match broken {
         Some(outcome) => println!("{outcome}"),
-        None => println!("never two replicas, and no other promise was broken"),
+        None => println!("two replicas never ran at the same time, and no other guarantee was violated"),
     }
     broken.is_none()
 }
@@ -333,7 +333,7 @@ fn compare_verdicts(first: u64, count: u64, mutation: Option<Mutation>) -> Resul
     let failed = survival::first_failure(first, count, mutation);
     match &failed {
         Some(report) => println!("{report}"),
-        None => println!("in {count} fleets, the loss did to each workload what its verdict had said"),
+        None => println!("in {count} fleets, each workload's verdict correctly predicted the effect of the loss"),
     }
     Ok(failed.is_none())
 }
@@ -344,7 +344,7 @@ fn find_defects(first: u64, count: u64) -> bool {
         let found = lease::sweep(first, count, Some(*defect)).broken;
         match &found {
             Some(outcome) => println!("{defect:?}: {outcome}"),
-            None => println!("{defect:?}: NOT FOUND in {count} worlds"),
+            None => println!("{defect:?}: NOT FOUND in {count} runs"),
         }
         found.is_some()
     };

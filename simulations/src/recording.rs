@@ -60,7 +60,9 @@ pub fn play(file: &RecordingFile) -> Result<ReplayReport, String> {
     if file.recording > RecordingFile::VERSION {
         let found = file.recording;
         let highest = RecordingFile::VERSION;
-        return Err(format!("the recording has version {found}, this program reads up to {highest}"));
+        return Err(format!(
+            "the recording has version {found}, but this binary only supports versions up to {highest}"
+        ));
     }
     let bytes = &file.to_bytes().ok_or("the recording is not valid hex")?;
     match (file.behavior.as_str(), file.recording) {
@@ -104,7 +106,7 @@ pub fn play(file: &RecordingFile) -> Result<ReplayReport, String> {
         (Supervision::NAME, _) => turns::<Supervision>(codec::decode(bytes)),
         (Voter::NAME, _) => turns::<Voter>(codec::decode(bytes)),
         (HealthProber::NAME, _) => turns::<HealthProber>(codec::decode(bytes)),
-        (name, _) => Err(format!("no behavior is called {name:?}; the recording is of another release")),
+        (name, _) => Err(format!("no behavior is called {name:?}; the recording is from another release")),
     }
 }
 
@@ -121,7 +123,7 @@ fn turns<B: Behavior>(decoded: Result<Recording<B>, WireError>) -> Result<Replay
         played.lines.push(format!("{at_ms:>12} ms  #{number} {kind} from {sender}: {event:?}"));
         played.lines.extend(effects.iter().map(|effect| format!("{:>15}  -> {effect:?}", "")));
         if recorded.failure.is_some() {
-            played.difference = Some(format!("event {number} failed then and does not fail now"));
+            played.difference = Some(format!("event {number} failed in the recording, but not in the replay"));
         } else if effects != recorded.effects {
             let then = &recorded.effects;
             let now = effects;
@@ -135,8 +137,12 @@ fn turns<B: Behavior>(decoded: Result<Recording<B>, WireError>) -> Result<Replay
         let failed = recording.turns.get(played.turns);
         let failure = failed.and_then(|turn| Some((turn.number, turn.failure.as_ref()?)));
         match failure {
-            Some((number, error)) => played.lines.push(format!("event {number} fails as it was recorded: {error}")),
-            None => played.difference = Some("a turn fails now that did not fail then".to_owned()),
+            Some((number, error)) => {
+                played.lines.push(format!("event {number} fails as it did in the recording: {error}"))
+            }
+            None => {
+                played.difference = Some("a turn fails in the replay, but did not fail in the recording".to_owned())
+            }
         }
     }
     Ok(played)

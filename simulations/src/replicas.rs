@@ -474,9 +474,9 @@ impl SimReplicaRunner {
             truth.doubles.push(double);
         }
         let beside = truth.one_offs.iter().filter(|_| has_lease).find_map(|one_off| one_off.running_on(workload));
-        truth
-            .doubles
-            .extend(beside.map(|host| format!("{workload} starts on {:?} beside a one-off on {host:?}", self.host)));
+        truth.doubles.extend(
+            beside.map(|host| format!("{workload} starts on {:?} while a one-off is running on {host:?}", self.host)),
+        );
         truth.data.start(self.host, workload);
         truth.running.insert((self.host, workload.clone()), replica.clone());
     }

@@ -67,7 +67,7 @@ impl fmt::Display for Report {
         let word = if self.is_good() { "good" } else { "BAD " };
         write!(
             f,
-            "seed {seed:>4} {word} {:>6.1} s at {:>5.1} s/s, {} faults, {} datagrams, {} flows, {} bytes, longest stall {:.2} s, {} commands, well after {}, trace {:016x}",
+            "seed {seed:>4} {word} {:>6.1} s at {:>5.1} s/s, {} faults, {} datagrams, {} flows, {} bytes, longest stall {:.2} s, {} commands, converged after {}, trace {:016x}",
             self.lasted.as_secs_f64(),
             self.speed(),
             self.scenario.faults.len(),

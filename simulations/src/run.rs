@@ -76,7 +76,7 @@ pub fn run(scenario: &Scenario, keeps: bool) -> Report {
             text.or_else(|| panic.downcast_ref::<&str>().map(|text| (*text).to_owned())).unwrap_or_default()
         })
     });
-    ended.unwrap_or_else(|error| Report::broken(scenario.clone(), format!("the world broke: {error}")))
+    ended.unwrap_or_else(|error| Report::broken(scenario.clone(), format!("the simulation failed: {error}")))
 }
 
 thread_local! {
@@ -94,7 +94,7 @@ fn in_thread(scenario: Scenario, keeps: bool) -> Report {
     mutation::apply(scenario.mutation);
     let runtime = match tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build() {
         Ok(runtime) => runtime,
-        Err(error) => return Report::broken(scenario, format!("no runtime: {error}")),
+        Err(error) => return Report::broken(scenario, format!("cannot create the runtime: {error}")),
     };
     let mut report = runtime.block_on(async {
         BEGAN.set(Some(Instant::now()));
@@ -392,7 +392,7 @@ impl Simulation {
             Err(_) if self.faults.fills_disk(index) => self.plan(Instant::now() + CHECK_INTERVAL, Step::Start(index)),
             Err(error) => {
                 let name = self.world.hosts[index].name.clone();
-                self.findings.add("store", format!("{name} does not start from its disk: {error}"));
+                self.findings.add("store", format!("{name} failed to start from its disk: {error}"));
             }
         }
     }
@@ -406,7 +406,7 @@ impl Simulation {
 
     /// Ends all faults.
     async fn quiet(&mut self) {
-        self.log.note(format_args!("quiet"));
+        self.log.note(format_args!("ending all faults"));
         self.next_voter_downtime = None;
         self.schedule.retain(|_, step| matches!(step, Step::Check | Step::Command | Step::Reload(_) | Step::Supervise));
         for index in 0..RELAYS {
@@ -433,12 +433,12 @@ impl Simulation {
             {
                 Ok(()) => {
                     self.converged_after = Some(since.elapsed());
-                    self.log.note(format_args!("well again"));
+                    self.log.note(format_args!("the cluster has converged"));
                     return Ok(());
                 }
                 Err(missing) if since.elapsed() >= CONVERGE_WITHIN => {
                     let seconds = CONVERGE_WITHIN.as_secs();
-                    self.findings.add("convergence", format!("{seconds} s after everything was well: {missing}"));
+                    self.findings.add("convergence", format!("{seconds} s after all faults ended: {missing}"));
                     return Ok(());
                 }
                 Err(_) => {}

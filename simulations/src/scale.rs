@@ -56,7 +56,7 @@ pub fn measure(size: Size) -> Result<Column, String> {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build();
         runtime.map_err(|error| error.to_string())?.block_on(live(size))
     });
-    let ended = world.map_err(|error| error.to_string())?.join().map_err(|_| "the world broke".to_owned())?;
+    let ended = world.map_err(|error| error.to_string())?.join().map_err(|_| "the simulation panicked".to_owned())?;
     ended.map_err(|error| format!("{} nodes: {error}", size.nodes))
 }
 
@@ -70,7 +70,7 @@ async fn live(size: Size) -> Result<Column, String> {
     progress("at rest");
     let meter = Meter::on(&fleet.world.fabric);
     rest(&fleet, &meter, &mut column).await?;
-    progress("rest is counted");
+    progress("idle traffic is measured");
     add_link(&fleet, &mut column).await?;
     lose_relay(&mut fleet, &mut column).await?;
     progress("the relay is back");
@@ -146,7 +146,7 @@ async fn rest(fleet: &Fleet, meter: &Meter, column: &mut Column) -> Result<(), S
     column.add("the leader's state and reports, bytes", (codec::encode(&*state).len() + reports) as u64, Goal::Linear);
     column.add("CPU time of the leader's status, us", took.as_micros() as u64, Goal::None);
     match found.problems.iter().find(|problem| problem.severity > Severity::AtRisk) {
-        Some(problem) => Err(format!("at rest, status says: {}", problem.message)),
+        Some(problem) => Err(format!("status reports a problem while idle: {}", problem.message)),
         None => Ok(()),
     }
 }

@@ -326,10 +326,10 @@ impl Scenario {
         let scenario: Self =
             serde_json::from_str(text).map_err(|error| format!("the scenario cannot be read: {error}"))?;
         if scenario.seconds > 3_600 || scenario.flows > 1_000 || scenario.faults.len() > 1_000 {
-            return Err("a scenario has at most 3600 seconds, 1000 flows and 1000 faults".to_owned());
+            return Err("a scenario may have at most 3600 seconds, 1000 flows and 1000 faults".to_owned());
         }
         if scenario.growth.is_some_and(|growth| !growth.is_sound()) {
-            return Err("a growing fleet has 3 to 8 hosts, and names no others".to_owned());
+            return Err("a growing fleet must have 3 to 8 hosts, and must not refer to other hosts".to_owned());
         }
         match scenario.faults.iter().find(|timed| !timed.fault.is_sound()) {
             Some(timed) => Err(format!("the fault at {} ms names a host beyond {}", timed.at_ms, HOSTS - 1)),

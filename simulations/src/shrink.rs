@@ -21,16 +21,16 @@ fn smallest(
     let mut tries = 0;
     loop {
         let before = min.faults.len();
-        let mut place = 0;
-        while place < min.faults.len() && tries < TRIES_MAX {
+        let mut index = 0;
+        while index < min.faults.len() && tries < TRIES_MAX {
             let mut candidate = min.clone();
-            candidate.faults.remove(place);
+            candidate.faults.remove(index);
             tries += 1;
             if fails(&candidate) {
                 show(&candidate);
                 min = candidate;
             } else {
-                place += 1;
+                index += 1;
             }
         }
         if min.faults.len() == before || tries >= TRIES_MAX {

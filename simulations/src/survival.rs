@@ -100,9 +100,9 @@ fn run(seed: u64, mutation: Option<Mutation>) -> Report {
         Ok(Err(panic)) => {
             let text = panic.downcast_ref::<String>().map(String::as_str);
             let text = text.or_else(|| panic.downcast_ref::<&str>().copied()).unwrap_or_default();
-            vec![Fault::broken_world(format!("it panicked: {text}"))]
+            vec![Fault::broken_world(format!("the simulation panicked: {text}"))]
         }
-        Err(error) => vec![Fault::broken_world(format!("no thread: {error}"))],
+        Err(error) => vec![Fault::broken_world(format!("cannot spawn a thread: {error}"))],
     };
     Report { seed, mutation, plan: Plan::draw(seed), faults }
 }
@@ -112,7 +112,7 @@ fn run_in_thread(seed: u64, mutation: Option<Mutation>) -> Vec<Fault> {
     mutation::apply(mutation);
     let result = match tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build() {
         Ok(runtime) => runtime.block_on(live(seed)),
-        Err(error) => Err(format!("no runtime: {error}")),
+        Err(error) => Err(format!("cannot create the runtime: {error}")),
     };
     let mut faults = result.unwrap_or_else(|error| vec![Fault::broken_world(error)]);
     faults.extend(panics::take().into_iter().map(Fault::broken_world));

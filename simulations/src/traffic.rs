@@ -252,13 +252,13 @@ async fn run_flow(shared: &Arc<Shared>, network: &SimNetwork, slot: usize, route
     shared.log.note(format_args!("flow {number} of {} opens: {}", route.name, flow.plan.ending.as_str()));
     ends::client(shared, &flow, stream).await;
     let [up, down] = flow.with(|state| state.got);
-    shared.log.note(format_args!("flow {number} is over for its consumer: {up} up, {down} down"));
+    shared.log.note(format_args!("flow {number} finished at its consumer: {up} bytes up, {down} bytes down"));
 }
 
 /// Accepts the connections of one target.
 async fn listen(shared: Arc<Shared>, network: SimNetwork, address: SocketAddr) {
     let Ok(listener) = network.tcp_listen(address) else {
-        return shared.log.note(format_args!("nobody can listen on {address}"));
+        return shared.log.note(format_args!("cannot listen on {address}"));
     };
     let mut serving = tokio::task::JoinSet::new();
     loop {

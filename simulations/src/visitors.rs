@@ -125,7 +125,7 @@ impl Clients {
         let served = lock(&self.shared.served);
         let mut all = self.hosts.iter().flat_map(|index| self.shared.workloads.iter().map(|kind| (*index, *kind)));
         match all.find(|visitor| served.get(visitor).is_none_or(|at| *at < since)) {
-            Some((index, workload)) => Err(format!("{workload:?} answers no request at host {index}")),
+            Some((index, workload)) => Err(format!("{workload:?} does not respond to any request at host {index}")),
             None => Ok(()),
         }
     }

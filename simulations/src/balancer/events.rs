@@ -56,7 +56,12 @@ impl DatabaseEvents {
         let old = self.cluster.lock().primaries();
         self.failovers += 1;
         let outcome = self.rng.random_range(0..3);
-        self.log.note(format_args!("db-{chosen} is elected, {old:?} have fate {outcome}"));
+        let label = match outcome {
+            0 => "demoted",
+            1 => "crashed",
+            _ => "still running",
+        };
+        self.log.note(format_args!("db-{chosen} is elected; old primaries {old:?}: {label}"));
         for node in old {
             match outcome {
                 0 => self.demote(node),
@@ -76,7 +81,7 @@ impl DatabaseEvents {
             *node = Node { role: Role::Primary, epoch, ..*node };
         }
         drop(cluster);
-        self.log.note(format_args!("and another of the same epoch"));
+        self.log.note(format_args!("promoting a second primary in the same epoch"));
     }
 
     /// A demotion restarts the server, which closes its connections.
@@ -94,7 +99,7 @@ impl DatabaseEvents {
 
     fn crash(&mut self) {
         let node = self.rng.random_range(0..NODES);
-        self.log.note(format_args!("db-{node} dies"));
+        self.log.note(format_args!("db-{node} crashes"));
         self.stop(node);
     }
 
@@ -102,13 +107,13 @@ impl DatabaseEvents {
     fn cut(&mut self) {
         let pair = (self.rng.random_range(0..BALANCERS), self.rng.random_range(0..NODES));
         let until = Instant::now() + Duration::from_millis(self.rng.random_range(500..8_000));
-        self.log.note(format_args!("probes of balancer and node {pair:?} are swallowed"));
+        self.log.note(format_args!("dropping probes from balancer {} to db-{}", pair.0, pair.1));
         self.cluster.lock().cut.insert(pair, until);
     }
 
     /// Brings dead nodes and primaries of old epochs back as followers.
     fn restore(&mut self) {
-        self.log.note(format_args!("what was lost comes back"));
+        self.log.note(format_args!("dead nodes and stale primaries rejoin as followers"));
         let epoch = self.cluster.lock().epoch;
         for node in 0..NODES {
             let of = self.cluster.lock().nodes[node];

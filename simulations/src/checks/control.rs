@@ -68,7 +68,7 @@ impl RaftCheck {
     fn state_at(&self, node: NodeId, entry: &AppliedEntry) {
         let known = *self.seen().states.entry(entry.index).or_insert(entry.state_hash);
         if known != entry.state_hash {
-            self.wrong(format!("{node} has another state after entry {} than another member", entry.index));
+            self.wrong(format!("{node} and another member have different states after entry {}", entry.index));
         }
     }
 }
@@ -81,7 +81,7 @@ impl Check for Arc<RaftCheck> {
         let mut wrong = Vec::new();
         for host in input.world.hosts.iter().enumerate().filter(|(index, _)| is_control(*index)).map(|(_, host)| host) {
             let Some(consensus) = host.node.as_ref().and_then(|node| node.control().consensus.as_ref()) else {
-                wrong.push(format!("{} does not run", host.name));
+                wrong.push(format!("{} is not running", host.name));
                 continue;
             };
             let applied = consensus.status().applied;
@@ -90,7 +90,7 @@ impl Check for Arc<RaftCheck> {
             }
             let state = consensus.state();
             if let Err(broken) = invariant::check_state(&state) {
-                wrong.push(format!("the state of {} contradicts itself: {broken}", host.name));
+                wrong.push(format!("the state of {} is inconsistent: {broken}", host.name));
             }
             let lost = seen.acknowledged.iter().filter(|token| !state.tokens.contains_key(token)).count();
             if lost > 0 {
@@ -106,13 +106,16 @@ impl Check for Arc<RaftCheck> {
 
 impl Observer for RaftCheck {
     fn on_apply(&self, node: NodeId, entry: &AppliedEntry) {
-        self.log.note(format_args!("{node} applies {} of term {}: {:016x}", entry.index, entry.term, entry.state_hash));
+        self.log.note(format_args!(
+            "{node} applies entry {} of term {}: {:016x}",
+            entry.index, entry.term, entry.state_hash
+        ));
         let known = *self.seen().entries.entry(entry.index).or_insert((entry.term, entry.entry_hash));
         if known != (entry.term, entry.entry_hash) {
             let index = entry.index;
             let term = entry.term;
             self.wrong(format!(
-                "{node} applied another entry {index} (term {term}) than another member (term {})",
+                "{node} (term {term}) and another member (term {}) applied different entries at index {index}",
                 known.0
             ));
         }
@@ -120,12 +123,12 @@ impl Observer for RaftCheck {
     }
 
     fn on_install(&self, node: NodeId, entry: &AppliedEntry) {
-        self.log.note(format_args!("{node} installs the state after {}", entry.index));
+        self.log.note(format_args!("{node} installs a snapshot at entry {}", entry.index));
         self.state_at(node, entry);
     }
 
     fn on_leader(&self, node: NodeId, term: u64, leader: NodeId) {
-        self.log.note(format_args!("{node} sees {leader} lead in term {term}"));
+        self.log.note(format_args!("{node} sees {leader} as the leader in term {term}"));
         let known = *self.seen().leaders.entry(term).or_insert(leader);
         if known != leader {
             self.wrong(format!("{known} and {leader} both lead in term {term}"));
@@ -138,7 +141,9 @@ impl Observer for RaftCheck {
         if let Some((before, other)) =
             known.filter(|(before, other)| *before > term || (*before == term && *other != candidate))
         {
-            self.wrong(format!("{node} votes for {candidate} in term {term} after {other} in term {before}"));
+            self.wrong(format!(
+                "{node} votes for {candidate} in term {term} after voting for {other} in term {before}"
+            ));
         }
         // If the receiver is gone, no election fault is waiting for this vote.
         let _ = self.voted.send(node);
@@ -148,7 +153,7 @@ impl Observer for RaftCheck {
         let known = self.seen().votes.get(&node).copied();
         // Within one term, the disk may hold the elected leader instead of the candidate that this member voted for.
         if vote.map(|(term, _)| term) < known.map(|(term, _)| term) {
-            self.wrong(format!("{node} has acknowledged the vote {known:?} and found {vote:?} on its disk"));
+            self.wrong(format!("{node} acknowledged the vote {known:?}, but found {vote:?} on its disk"));
         }
     }
 }

@@ -40,7 +40,7 @@ pub fn is_ready(world: &World) -> Result<(), String> {
     let relays: BTreeSet<NodeId> =
         world.hosts.iter().filter(|host| relay_of(host).is_some()).filter_map(|host| host.id).collect();
     for host in &world.hosts {
-        let node = host.node.as_ref().ok_or_else(|| format!("{} does not run", host.name))?;
+        let node = host.node.as_ref().ok_or_else(|| format!("{} is not running", host.name))?;
         let sessions: BTreeSet<NodeId> = node.relays().sessions().into_keys().collect();
         if sessions != relays {
             return Err(format!("{} has sessions with {sessions:?}, not with {relays:?}", host.name));
@@ -56,7 +56,7 @@ fn control(world: &World) -> Result<(), String> {
     let mut agreed = None;
     for (_, host) in world.hosts.iter().enumerate().filter(|(index, _)| is_control(*index)) {
         let consensus = host.node.as_ref().and_then(|node| node.control().consensus.as_ref());
-        let status = consensus.ok_or_else(|| format!("{} is no member", host.name))?.status();
+        let status = consensus.ok_or_else(|| format!("{} is not a member", host.name))?.status();
         let here = (status.leader, status.term, status.last_log, status.applied);
         if status.leader.is_none() || status.applied != status.last_log {
             return Err(format!("{} is at {here:?}", host.name));
@@ -122,7 +122,7 @@ pub fn converged(world: &World, baseline: &Baseline, traffic: &Traffic, since: I
     is_ready(world)?;
     let now = Baseline::of(world);
     if now != *baseline {
-        return Err(format!("sessions were {baseline:?} and are {now:?}"));
+        return Err(format!("the sessions changed from {baseline:?} to {now:?}"));
     }
     let flows = traffic.flows();
     for slot in 0..traffic.slots() {
@@ -134,7 +134,7 @@ pub fn converged(world: &World, baseline: &Baseline, traffic: &Traffic, since: I
             continue;
         }
         if !last.iter().all(|at| at.is_some_and(|at| at >= since)) {
-            return Err(format!("flow {} of {} carries nothing", flow.number, flow.route.name));
+            return Err(format!("flow {} of {} is not carrying data in both directions", flow.number, flow.route.name));
         }
     }
     Ok(())

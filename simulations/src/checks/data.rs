@@ -143,15 +143,17 @@ impl DataCheck {
         if let (Some(place), Some((since, (owner, _)))) = (world.data.place(), self.owners.last_key_value())
             && world.index_of(*owner).map(host) != Some(place)
         {
-            self.found
-                .push(("data-owner", format!("it runs on {place:?}, and {owner} is the owner since term {since}")));
+            self.found.push((
+                "data-owner",
+                format!("the workload runs on {place:?}, but {owner} has been the owner since term {since}"),
+            ));
         }
         let freezes = world.data.freezes().split_off(self.freezes);
         self.freezes += freezes.len();
         if let Some(longest) = freezes.into_iter().max()
             && owners::record(world).is_some_and(|record| longest > record.spec.data.max_pause())
         {
-            self.found.push(("data-pause", format!("a freeze may last {longest:?}")));
+            self.found.push(("data-pause", format!("a freeze may last {longest:?}, which exceeds the maximum pause")));
         }
         let doubles = world.replicas.doubles().into_iter().chain(world.engines.doubles());
         self.found.extend(doubles.map(|double| ("data-owner", double)).chain(world.data.take_findings()));
@@ -203,10 +205,10 @@ impl DataCheck {
         if is_promoted || (is_set_back && is_moved) {
             self.accident = None;
         } else if is_set_back && later.is_empty() && self.copy_of(standby).is_some_and(|moment| moment > at) {
-            self.found.push(("data-set-back", "the standby has taken the files that were set back".to_owned()));
+            self.found.push(("data-set-back", "the standby copied the files that were rolled back".to_owned()));
             self.accident = None;
         } else if !self.listed.has_copy_from_before(at) {
-            self.found.push(("data-accident", "no moment from before the accident can be restored".to_owned()));
+            self.found.push(("data-accident", "no restore point from before the accident is usable".to_owned()));
             self.accident = None;
         }
     }
@@ -235,7 +237,7 @@ impl DataCheck {
         if role == postroad_copier::Role::Standby {
             let generation = generation.map(|copy| Generation { term: copy.term, counter: copy.counter });
             if (recorded < term || generation < reported) && !is_excused {
-                let what = format!("{name} has reported {reported:?} in term {term}, and would have {record:?}");
+                let what = format!("{name} reported {reported:?} in term {term}, but would recover {record:?}");
                 self.found.push(("data-standby", what));
             }
             if generation > reported && generation.is_some_and(|copy| copy.term < term) && !is_damaged {
@@ -245,7 +247,7 @@ impl DataCheck {
         let (Some(Finished { generation, taken, .. }), Some(image)) = (copy, image) else { return };
         let generation = Generation { term: generation.term, counter: generation.counter };
         if self.listed.files(host(index), taken).is_some_and(|restored| *restored != image) {
-            self.found.push(("data-listed", format!("a restore of {generation:?} on {name} gives other files")));
+            self.found.push(("data-listed", format!("a restore of {generation:?} on {name} produces different files")));
         }
         if before.is_some_and(|(known, _)| known == generation) && self.copies.get(&generation) == Some(&image) {
             seen.copy = before;
@@ -262,13 +264,16 @@ impl DataCheck {
                 if age > reported_age + AGE_SLACK && !self.has_wrong_clocks {
                     self.found.push((
                         "data-moment",
-                        format!("{generation:?} on {name} is {age:?} old, not {reported_age:?}"),
+                        format!("{generation:?} on {name} is {age:?} old, but its reported age is {reported_age:?}"),
                     ));
                 }
                 seen.copy = Some((generation, moment));
             }
             Err(reason) => {
-                self.found.push(("data-moment", format!("{generation:?} on {name} shows no moment: {reason}")));
+                self.found.push((
+                    "data-moment",
+                    format!("{generation:?} on {name} does not match any point in time: {reason}"),
+                ));
             }
         }
         self.copies.insert(generation, image);
@@ -279,7 +284,10 @@ impl DataCheck {
         let is_own = |owner: &NodeId| world.index_of(*owner).map(host) == Some(start.host);
         let since = self.owners.range(known..).find(|(_, (owner, _))| is_own(owner)).map(|(since, _)| *since);
         if since.is_none() && known > 0 {
-            self.found.push(("data-owner", format!("it has started on {:?} under {:?}", start.host, self.owners)));
+            self.found.push((
+                "data-owner",
+                format!("the workload started on {:?}, which is not an owner; owners: {:?}", start.host, self.owners),
+            ));
         }
         let explains = |origin: &Origin| match origin {
             // The operator has accepted whatever is there.
@@ -291,7 +299,10 @@ impl DataCheck {
         let is_explained = fresh.any(|(_, (_, origin))| explains(origin));
         match &start.loss {
             Some(loss) if !is_explained => {
-                self.found.push(("data-start", format!("it has started on other files on {:?}: {loss}", start.host)));
+                self.found.push((
+                    "data-start",
+                    format!("the workload started with unexpected files on {:?}: {loss}", start.host),
+                ));
             }
             Some(_) => self.started_in = self.owners.keys().next_back().copied(),
             None => self.started_in = self.started_in.max(since),

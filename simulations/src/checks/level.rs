@@ -29,7 +29,7 @@ impl LevelCheck {
         self.agreed = running(world).map(|(_, node)| node.control().level()).fold(self.agreed, Ord::max);
         let common = world.common_level();
         if self.agreed > common {
-            findings.push(format!("the level is {}, and a member reads only {common}", self.agreed));
+            findings.push(format!("the format level is {}, but a member only supports level {common}", self.agreed));
         }
         for (index, node) in running(world) {
             let name = &node.context().name;
@@ -38,7 +38,7 @@ impl LevelCheck {
                 node.context().snapshot().map_or(Level::FIRST, |snapshot| snapshot.content.level),
             );
             if self.known.insert(index, now).is_some_and(|before| before > now) {
-                findings.push(format!("the level of {name} fell to {}", now.1));
+                findings.push(format!("the format level of {name} fell to {}", now.1));
             }
             // A store cannot be read while it is waiting for disk space.
             if self.agreed == Level::NEWEST || node.context().store.failure().is_some() {
@@ -59,7 +59,9 @@ impl LevelCheck {
 pub fn has_risen(world: &World) -> Result<(), String> {
     let common = world.common_level();
     match running(world).find(|(_, node)| node.control().level() != common) {
-        Some((_, node)) => Err(format!("{} is not at format level {common}, which all read", node.context().name)),
+        Some((_, node)) => {
+            Err(format!("{} is not at format level {common}, which all members support", node.context().name))
+        }
         None => Ok(()),
     }
 }

@@ -58,7 +58,7 @@ impl ListedCheck {
         let moment = data.moment_of(&files);
         self.first.insert(copy, Restored { files, moment: moment.clone().ok() });
         self.restorable.insert(copy);
-        moment.map(drop).map_err(|reason| format!("shows no moment: {reason}"))
+        moment.map(drop).map_err(|reason| format!("does not match any point in time: {reason}"))
     }
 
     /// Returns the files of a copy that was listed and restorable at the last check.

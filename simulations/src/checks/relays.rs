@@ -110,7 +110,7 @@ impl FlowCheck {
                 let [up, down] = state.got;
                 let age = (*at - flow.began).as_secs_f64();
                 return Err(format!(
-                    "{name} ended at its {end} after {age:.1} s, {up} bytes up and {down} down, though nobody asked and a path existed: {error}"
+                    "{name} ended at its {end} after {age:.1} s, {up} bytes up and {down} down, although no abort was requested and a path existed: {error}"
                 ));
             }
         }
@@ -119,7 +119,7 @@ impl FlowCheck {
             let client = state.client.is_some();
             let server = state.server.is_some();
             return Err(format!(
-                "{name} never ended: {up} of {} bytes up, {down} of {} down, its consumer is over: {client}, its target: {server}",
+                "{name} never ended: {up} of {} bytes up, {down} of {} down, consumer finished: {client}, target finished: {server}",
                 state.sent[0], state.sent[1]
             ));
         }
@@ -152,15 +152,17 @@ impl Check for CircuitCheck {
                 let count = of_pair.entry(key.peer).or_default();
                 *count += 1;
                 if *count > CIRCUITS_TAKEN_MAX {
-                    findings.add(CIRCUITS, format!("{} has more circuits to {} than it may have", host.name, key.peer));
+                    findings.add(CIRCUITS, format!("{} has more circuits to {} than allowed", host.name, key.peer));
                 }
                 let Ok(status) = socket.status(key) else { continue };
                 let overtaken = status.counters.overtaken;
                 if overtaken > 0 {
                     let name = &host.name;
                     let peer = key.peer;
-                    findings
-                        .add(CIRCUITS, format!("{name} sent new packets to {peer} before those that wait in its ring"));
+                    findings.add(
+                        CIRCUITS,
+                        format!("{name} sent new packets to {peer} ahead of the packets queued in its ring"),
+                    );
                 }
             }
         }
@@ -177,8 +179,8 @@ impl Check for LaneCheck {
         let mut nodes = input.world.hosts.iter().filter_map(|host| Some(&host.node.as_ref()?.relays().flows));
         for (is_broken, what) in [
             (seen.reads == 0 && input.flows.len() > 2 * HOSTS, "no flow had a lane"),
-            (seen.readable > 0, "records were not encrypted, or with a key stream that was used before"),
-            (seen.hijacked > 0, "a token worked twice"),
+            (seen.readable > 0, "records were not encrypted, or were encrypted with a reused key stream"),
+            (seen.hijacked > 0, "a token was accepted twice"),
             (nodes.any(|flows| flows.is_empty() && flows.has_lanes()), "a lane has outlived its flow"),
         ] {
             if is_broken {

@@ -17,7 +17,7 @@ impl RequestCheck {
         let mut found = Vec::new();
         let arrivals = world.replicas.take_arrivals().into_iter().chain(world.engines.take_arrivals());
         for Arrival { visit, workload, host, admitted, lease_ends } in arrivals {
-            let what = || format!("{} {} has reached {workload} on {host:?}", visit.method(), visit.number);
+            let what = || format!("{} {} reached {workload} on {host:?}", visit.method(), visit.number);
             if admitted >= lease_ends {
                 let late = admitted.duration_since(lease_ends);
                 found.push(("request-lease", format!("{} {late:?} after the end of its lease", what())));
@@ -25,7 +25,7 @@ impl RequestCheck {
             if (visit.is_write || visit.is_streamed)
                 && let Some(first) = self.non_retryable.insert(visit.number, host)
             {
-                found.push(("request-repeated", format!("{}, and {first:?} has had it before", what())));
+                found.push(("request-repeated", format!("{}, but {first:?} had already received it", what())));
             }
         }
         found

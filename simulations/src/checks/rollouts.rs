@@ -78,7 +78,7 @@ impl RolloutCheck {
             let healthy = healthy.count();
             if was_steady && !was_down(*node) && healthy < needed as usize {
                 return Err(format!(
-                    "the replica on {node} was taken while {healthy} others were healthy, not {needed}"
+                    "the replica on {node} was taken down while only {healthy} of the required {needed} others were healthy"
                 ));
             }
         }
@@ -127,10 +127,10 @@ fn check_proofs(record: &WorkloadRecord) -> Result<(), String> {
     if let Some(bad) =
         proven.find(|revision| SimProgram::of(&SimProgram::command_of(&revision.template.program)).defect.is_some())
     {
-        return Err(format!("revision {} has a defect and is proven", bad.number));
+        return Err(format!("revision {} has a defect, but is marked as proven", bad.number));
     }
     if history.rollout().is_some_and(Rollout::is_rollback) && !history.is_proven(history.current) {
-        return Err(format!("a rollback aims at revision {}, which is not proven", history.current));
+        return Err(format!("a rollback targets revision {}, which is not proven", history.current));
     }
     Ok(())
 }

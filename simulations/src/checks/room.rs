@@ -21,7 +21,9 @@ pub(crate) fn is_used(world: &World, memory_bytes: &[u64]) -> Result<(), String>
     for (host, bytes) in memory_bytes.iter().enumerate() {
         let chosen = replicas.iter().filter(|(kind, on)| *on == host && has_choice(*kind));
         if chosen.count() as u64 * REPLICA_BYTES > *bytes {
-            return Err(format!("host {host} is overfilled beside one with room: {replicas:?} on {memory_bytes:?}"));
+            return Err(format!(
+                "host {host} is overcommitted although another host has capacity: replicas {replicas:?}, memory {memory_bytes:?}"
+            ));
         }
     }
     Ok(())

@@ -88,7 +88,7 @@ impl SpareCheck {
                         .is_some_and(|snapshot| snapshot.content.workloads.spares.get(&kind.name()) == Some(view))
             };
             if left < view.replicas.len().min(view.wanted as usize) && most(world, view, agrees) {
-                return Err(format!("{node} has not stepped in, and {left} replicas are left"));
+                return Err(format!("spare {node} has not taken over, although only {left} replicas are left"));
             }
         }
         Ok(())

@@ -65,16 +65,20 @@ impl Check for StoreCheck {
         let Some(node) = &host.node else { return };
         let context = node.context();
         if context.me != known.node {
-            findings.add(CHECK, format!("{} was {} and is {}", host.name, known.node, context.me));
+            findings.add(CHECK, format!("the node ID of {} changed from {} to {}", host.name, known.node, context.me));
         }
         if node.relays().boots <= known.boots {
             let now = node.relays().boots;
             let before = known.boots;
-            findings.add(CHECK, format!("{} starts for the {now}. time after the {before}.", host.name));
+            findings.add(
+                CHECK,
+                format!("the boot count of {} did not increase: it was {before} and is now {now}", host.name),
+            );
         }
         let version = context.snapshot().map(|accepted| accepted.header.version);
         if version < known.stored {
-            findings.add(CHECK, format!("{} had snapshot {:?} and starts with {version:?}", host.name, known.stored));
+            findings
+                .add(CHECK, format!("{} had snapshot {:?}, but restarted with {version:?}", host.name, known.stored));
         }
     }
 }

@@ -18,7 +18,7 @@ impl SimData {
     /// Makes the program apply these edits in a single step.
     pub fn edit(&self, host: Host, edits: &[Edit]) {
         let mut truth = self.truth();
-        assert!(truth.machine(host).program.is_some(), "the program runs on the host");
+        assert!(truth.machine(host).program.is_some(), "the program must be running on the host");
         let Truth { machines, roots, side_rng, .. } = &mut *truth;
         let disk = &mut machines.get_mut(&host).expect("every simulated host has a disk").disk;
         for edit in edits {
@@ -78,7 +78,7 @@ impl SimData {
     pub fn set_back(&self, host: Host) {
         let mut truth = self.truth();
         let machine = truth.machine(host);
-        assert!(machine.program.is_none(), "the host is down");
+        assert!(machine.program.is_none(), "the host must be down");
         let mut snapshot = machine.snapshot.take().expect("a snapshot was taken");
         snapshot.room = machine.disk.room;
         snapshot.changes = machine.disk.changes + 1;

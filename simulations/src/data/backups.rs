@@ -98,7 +98,7 @@ impl BackupStore for SimDataHost {
             if !roots.is_empty()
                 && let Err(why) = truth.history.find(&at_start)
             {
-                truth.find("data-backup", format!("the backup from {host:?} shows no moment: {why}"));
+                truth.find("data-backup", format!("the backup from {host:?} does not match any point in time: {why}"));
             }
             let contents = Contents { roots: files.sizes(&data.roots), ..Contents::default() };
             let cluster = repository.cluster.clone();
@@ -140,7 +140,10 @@ impl BackupStore for SimDataHost {
             truth.storage.open(&repository, false)?.retain(|id, _| !snapshots.contains(id));
             let has_spoiled = truth.storage.open(&repository, false)?.values().any(|backup| backup.is_spoiled);
             if has_spoiled {
-                truth.find("data-backup", "a backup is kept although its files have changed under it".to_owned());
+                truth.find(
+                    "data-backup",
+                    "a backup was kept although its files changed while it was running".to_owned(),
+                );
             }
             Ok(())
         })

@@ -365,10 +365,10 @@ impl Disk {
     /// Syncs these directories, and the earlier changes of any directory from which an entry was moved into them.
     pub(super) fn sync_names(&mut self, mut directories: BTreeSet<Id>) {
         let mut due = Vec::new();
-        for place in (0..self.unsynced.len()).rev() {
-            if self.unsynced[place].directories().any(|directory| directories.contains(&directory)) {
-                directories.extend(self.unsynced[place].directories());
-                due.push(self.unsynced.remove(place));
+        for index in (0..self.unsynced.len()).rev() {
+            if self.unsynced[index].directories().any(|directory| directories.contains(&directory)) {
+                directories.extend(self.unsynced[index].directories());
+                due.push(self.unsynced.remove(index));
             }
         }
         due.into_iter().rev().for_each(|naming| self.save(naming));

@@ -216,10 +216,10 @@ impl Program {
 
     /// Completes one write that `is_due` selects, based on its due time and whether it is asynchronous.
     pub(super) fn land(&mut self, disk: &mut Disk, is_due: impl Fn(Instant, bool) -> bool) -> bool {
-        let Some(place) = self.writes.iter().position(|write| is_due(write.due, write.is_asynchronous)) else {
+        let Some(index) = self.writes.iter().position(|write| is_due(write.due, write.is_asynchronous)) else {
             return false;
         };
-        let write = self.writes.remove(place);
+        let write = self.writes.remove(index);
         disk.edit(write.file).body.content.write(write.offset, &write.bytes);
         true
     }

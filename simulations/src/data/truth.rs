@@ -268,7 +268,12 @@ impl Truth {
             && loss.is_some()
         {
             let difference = files.difference(&moment);
-            self.find("data-restore", format!("it starts on neither its old files nor the moment: {difference}"));
+            self.find(
+                "data-restore",
+                format!(
+                    "the program starts with files that match neither its old files nor the restore point: {difference}"
+                ),
+            );
         }
         self.kept.remove(&host);
         self.discardable.remove(&host);

@@ -492,7 +492,7 @@ impl World {
             let held = held.map(|replica| replica.epoch);
             let known = self.chaos.calm;
             if held.is_none() || known.is_some() && known != held {
-                let reason = format!("nobody holds the lease in quiet times: {held:?} after {known:?}");
+                let reason = format!("no node holds the lease after the faults ended: {held:?} after {known:?}");
                 self.outcome.broken.get_or_insert((Duration::from_nanos(self.now), reason));
             }
             self.chaos.calm = held;

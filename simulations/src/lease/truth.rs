@@ -41,14 +41,14 @@ impl World {
         let running: Vec<usize> = (0..self.nodes.len()).filter(|node| self.executes(*node)).collect();
         let is_excused = running.iter().any(woke_recently);
         if self.chaos.is_stopped && !running.is_empty() && !is_excused {
-            self.broken("a replica of a stopped workload runs".to_owned());
+            self.broken("a replica of a stopped workload is running".to_owned());
         }
         if running.len() > 1 && !is_excused {
             let nodes: Vec<String> = running.iter().map(|node| self.nodes[*node].id.to_string()).collect();
-            self.broken(format!("two replicas run, on {}", nodes.join(" and ")));
+            self.broken(format!("two replicas are running, on {}", nodes.join(" and ")));
         }
         if let Some(node) = self.stale_server() {
-            self.broken(format!("{} serves its old replica beside a newer one", self.nodes[node].id));
+            self.broken(format!("{} still serves its old replica while a newer one is running", self.nodes[node].id));
         }
     }
 

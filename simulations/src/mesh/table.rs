@@ -117,19 +117,22 @@ impl Outcome {
         let limit = self.found_within();
         // With heavy loss, some probes still get through, and a claim needs an unbroken series of failures.
         let in_time = longest <= limit || self.plan.scenario == Scenario::HeavyLoss;
-        expect(in_time, format!("a verdict took {longest:.1?}, {limit:.1?} are allowed"));
+        expect(in_time, format!("a verdict took {longest:.1?}, but the limit is {limit:.1?}"));
         let removals = self.removals;
         let max = self.removals_max();
-        expect(removals <= max, format!("servers left the routes {removals} times, {max} are needed"));
+        expect(
+            removals <= max,
+            format!("servers were removed from the routes {removals} times, but the limit is {max}"),
+        );
         let entries = self.entries_per_hour();
         expect(
             entries <= ENTRIES_PER_HOUR_MAX,
-            format!("{entries:.0} entries of the log in an hour, {ENTRIES_PER_HOUR_MAX} are allowed"),
+            format!("{entries:.0} log entries per hour, but the limit is {ENTRIES_PER_HOUR_MAX}"),
         );
         let bytes = self.bytes();
         expect(
             bytes <= BYTES_MAX || self.plan.period < Duration::from_secs(30),
-            format!("{bytes:.0} bytes a second of a server, {BYTES_MAX} are allowed"),
+            format!("{bytes:.0} bytes per second per server, but the limit is {BYTES_MAX}"),
         );
         missed
     }

@@ -284,7 +284,8 @@ impl SimOrder {
         let mut state = lock(&self.client.authority.0);
         let known = &mut self.known;
         if known.number < state.newest.0 {
-            let overlap = format!("an order for {} went on after one for {} had begun", known.host, state.newest.1);
+            let overlap =
+                format!("an order for {} continued after an order for {} had started", known.host, state.newest.1);
             state.overlaps.insert(overlap);
         }
         if state.has(AuthorityFault::Outage) {

@@ -77,12 +77,12 @@ impl Simulation {
         let limit = Instant::now() + READY_WITHIN;
         while let Err(missing) = convergence::is_ready(&self.world).and_then(|()| rollouts::have_settled(&self.world)) {
             if Instant::now() >= limit {
-                return Err(format!("the world is not ready after {} s: {missing}", READY_WITHIN.as_secs()));
+                return Err(format!("the cluster is not ready after {} s: {missing}", READY_WITHIN.as_secs()));
             }
             tokio::time::sleep(CHECK_INTERVAL).await;
         }
         self.findings.expect("room", room::is_used(&self.world, &self.scenario.memory_bytes()));
-        self.log.note(format_args!("the world stands"));
+        self.log.note(format_args!("the cluster is ready"));
         Ok(())
     }
 
@@ -110,7 +110,7 @@ impl Simulation {
             self.check(|check, input| check.started(index, input));
         }
         self.faulty_until = Instant::now() + last_set;
-        self.log.note(format_args!("the power is back"));
+        self.log.note(format_args!("power is restored"));
         Ok(())
     }
 }

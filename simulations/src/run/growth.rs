@@ -8,7 +8,7 @@ pub(super) fn run(report: &mut Report) {
     let mut failures = Vec::new();
     match tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build() {
         Ok(runtime) => failures.extend(runtime.block_on(growth.run(report.scenario.seed)).err()),
-        Err(error) => failures.push(format!("no runtime: {error}")),
+        Err(error) => failures.push(format!("cannot create the runtime: {error}")),
     }
     failures.extend(panics::take());
     for failure in failures {

@@ -74,7 +74,7 @@ impl Simulation {
         if !matches!(kind, TroubleKind::Authority(_)) {
             self.faulty_until = self.faulty_until.max(end);
         }
-        self.log.note(format_args!("trouble with orders: {kind:?} for {for_ms} ms"));
+        self.log.note(format_args!("certificate order fault: {kind:?} for {for_ms} ms"));
         true
     }
 

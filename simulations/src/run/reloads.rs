@@ -72,7 +72,7 @@ impl Simulation {
             }
             Err(_) if self.faults.fills_disk(index) => return Some(CHECK_INTERVAL),
             Err(error) => {
-                self.findings.add("store", format!("the next worker of {name} does not start: {error}"));
+                self.findings.add("store", format!("the next worker of {name} failed to start: {error}"));
                 return None;
             }
         }

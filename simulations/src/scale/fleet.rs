@@ -93,7 +93,7 @@ pub(super) async fn until(what: &str, limit: Duration, mut is: impl FnMut() -> b
     let began = Instant::now();
     while !is() {
         if began.elapsed() >= limit {
-            return Err(format!("not within {limit:?}: {what}"));
+            return Err(format!("timed out after {limit:?} waiting until {what}"));
         }
         sleep(Duration::from_millis(100)).await;
     }
@@ -228,7 +228,8 @@ impl Fleet {
             }
         };
         async move {
-            let flow = timeout(WAIT_TIMEOUT, attempts).await.unwrap_or_else(|_| Err("it does not work".to_owned()));
+            let flow =
+                timeout(WAIT_TIMEOUT, attempts).await.unwrap_or_else(|_| Err("timed out opening a flow".to_owned()));
             flow.map_err(|error| format!("link {link}: {error}"))
         }
     }
@@ -266,10 +267,10 @@ async fn serve(listener: Arc<dyn TcpListener>) {
 
 async fn echo(mut flow: TcpStream) -> Result<TcpStream, String> {
     const MESSAGE: u8 = b'?';
-    write(&mut flow, MESSAGE).await.map_err(|error| format!("a flow takes nothing: {error}"))?;
+    write(&mut flow, MESSAGE).await.map_err(|error| format!("cannot write to a flow: {error}"))?;
     match timeout(WAIT_TIMEOUT, read(&mut flow)).await {
         Ok(Ok(MESSAGE)) => Ok(flow),
-        other => Err(format!("a flow has answered {other:?}")),
+        other => Err(format!("unexpected response on a flow: {other:?}")),
     }
 }
 

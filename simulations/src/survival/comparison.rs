@@ -52,7 +52,9 @@ impl<'a> Case<'a> {
         before: Replicas,
     ) -> Result<Self, String> {
         let verdict = status.verdict.as_ref().filter(|verdict| !verdict.awaits_start);
-        let verdict = verdict.ok_or_else(|| format!("a workload runs, and has no verdict that says so: {status:?}"))?;
+        let verdict = verdict.ok_or_else(|| {
+            format!("a workload is running, but its verdict is missing or still awaits the start: {status:?}")
+        })?;
         let forecast = forecast_for_loss(plan, verdict);
         let mut survivors = before.clone();
         for index in plan.victims() {
@@ -111,7 +113,7 @@ impl<'a> Case<'a> {
 
     fn compare_replicas(&self) -> Result<(), Mismatch> {
         let Some((changed, after)) = self.history.last() else {
-            return Err((FaultKind::BrokenWorld, "its replicas were never looked at".to_owned()));
+            return Err((FaultKind::BrokenWorld, "its replicas were never observed".to_owned()));
         };
         let outcome = self.forecast.outcome;
         let expected = match outcome {
@@ -119,7 +121,7 @@ impl<'a> Case<'a> {
             Outcome::Stops => 0,
             _ => self.survivors.len() + self.forecast.successors.len(),
         };
-        let counts = format!("{} replicas run, and {expected} were forecast", after.len());
+        let counts = format!("{} replicas are running, but {expected} were forecast", after.len());
         match after.len().cmp(&expected) {
             Ordering::Less => return Err((FaultKind::FalsePromise, counts)),
             Ordering::Greater => return Err((FaultKind::NeedlessWarning, counts)),
@@ -173,8 +175,8 @@ impl<'a> Case<'a> {
             }
         }
         match (self.forecast.outcome == Outcome::Unreachable, unanswered.is_empty()) {
-            (true, true) => Err((FaultKind::NeedlessWarning, "every consumer gets an answer".to_owned())),
-            (false, false) => Err((FaultKind::FalsePromise, format!("programs on {unanswered:?} get no answer"))),
+            (true, true) => Err((FaultKind::NeedlessWarning, "every consumer gets a response".to_owned())),
+            (false, false) => Err((FaultKind::FalsePromise, format!("programs on {unanswered:?} get no response"))),
             (true, false) | (false, true) => Ok(()),
         }
     }

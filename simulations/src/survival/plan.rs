@@ -270,10 +270,10 @@ impl fmt::Display for Plan {
             }
         }
         if self.has_late_relays {
-            writeln!(f, "  the relays have come after the workloads")?;
+            writeln!(f, "  the relays were added after the workloads")?;
         }
         match self.earlier {
-            Some(Earlier::Crash(index)) => writeln!(f, "  earlier, {} has crashed", NAMES[index])?,
+            Some(Earlier::Crash(index)) => writeln!(f, "  earlier, {} crashed", NAMES[index])?,
             Some(Earlier::Drain(index)) => writeln!(f, "  earlier, {} was drained", NAMES[index])?,
             None => {}
         }

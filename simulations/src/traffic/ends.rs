@@ -56,11 +56,11 @@ pub(super) async fn server(shared: Arc<Shared>, stream: TcpStream) {
     }
     let number = u64::from_be_bytes(number);
     let Some(flow) = shared.flow(number) else {
-        return shared.log.note(format_args!("a target got bytes of no flow: {number}"));
+        return shared.log.note(format_args!("a target received data for unknown flow {number}"));
     };
     let twice = flow.with(|state| state.accepted.replace(Instant::now()).is_some());
     if twice {
-        flow.with(|state| state.wrong = Some("a second connection came for it".to_owned()));
+        flow.with(|state| state.wrong = Some("the target accepted a second connection for this flow".to_owned()));
     }
     let result = both(&shared, &flow, Direction::Down, &mut *read, &mut *write).await;
     note(&shared, &flow, Direction::Down, result);
@@ -201,7 +201,7 @@ async fn put(flow: &Flow, mine: Direction, write: &mut dyn TcpWrite, buffer: &mu
 }
 
 async fn reading(flow: &Flow, theirs: Direction, read: &mut dyn TcpRead) -> io::Result<()> {
-    let place = theirs as usize;
+    let direction_index = theirs as usize;
     let mut buffer = vec![0; READ_BYTES];
     let mut right = vec![0; READ_BYTES];
     loop {
@@ -209,14 +209,15 @@ async fn reading(flow: &Flow, theirs: Direction, read: &mut dyn TcpRead) -> io::
         let count = match read.try_read(&mut buffer) {
             Ok(0) => {
                 flow.with(|state| {
-                    state.ended[place] = true;
-                    let got = state.got[place];
-                    let sent = state.sent[place];
-                    if !state.closed[place] {
-                        let found = format!("an end of file came {theirs:?} after {got} bytes, though nobody closed");
+                    state.ended[direction_index] = true;
+                    let got = state.got[direction_index];
+                    let sent = state.sent[direction_index];
+                    if !state.closed[direction_index] {
+                        let found =
+                            format!("unexpected EOF ({theirs:?}) after {got} bytes, although the sender did not close");
                         state.wrong.get_or_insert(found);
                     } else if got != sent {
-                        let found = format!("an end of file came {theirs:?} after {got} bytes of {sent}");
+                        let found = format!("unexpected EOF ({theirs:?}) after {got} of {sent} bytes");
                         state.wrong.get_or_insert(found);
                     }
                 });
@@ -226,23 +227,24 @@ async fn reading(flow: &Flow, theirs: Direction, read: &mut dyn TcpRead) -> io::
             Err(error) if error.kind() == io::ErrorKind::WouldBlock => continue,
             Err(error) => return Err(error),
         };
-        let position = flow.with(|state| state.got[place]);
+        let position = flow.with(|state| state.got[direction_index]);
         flow.fill(theirs, position, &mut right[..count]);
         let wrong = buffer[..count].iter().zip(&right[..count]).position(|(is, should)| is != should);
         let now = Instant::now();
         flow.with(|state| {
             if let Some(at) = wrong {
-                let found = format!("byte {} {theirs:?} is {}, not {}", position + at as u64, buffer[at], right[at]);
+                let found =
+                    format!("byte {} ({theirs:?}) is {}, expected {}", position + at as u64, buffer[at], right[at]);
                 state.wrong.get_or_insert(found);
             }
-            state.got[place] += count as u64;
-            let since = state.last[place].replace(now).or(state.accepted);
+            state.got[direction_index] += count as u64;
+            let since = state.last[direction_index].replace(now).or(state.accepted);
             let stall = since.map_or(Duration::ZERO, |since| now - since);
             state.longest_stall = state.longest_stall.max(stall.saturating_sub(flow.plan.pace(theirs).every));
         });
         if matches!(flow.plan.ending, Ending::ReadSlowly(_, slow_for) if now < flow.began + slow_for) {
             sleep(SLOW_BYTE_DURATION * count as u32).await;
-            flow.with(|state| state.last[place] = Some(Instant::now()));
+            flow.with(|state| state.last[direction_index] = Some(Instant::now()));
         }
     }
 }

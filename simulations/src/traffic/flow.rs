@@ -214,8 +214,8 @@ impl Flow {
     }
 
     /// `SplitMix64` of the flow, direction and position, so that any lost, repeated or moved byte is detected.
-    fn word(&self, direction: Direction, place: u64) -> u64 {
-        let mut bits = (self.number << 1 | direction as u64).wrapping_mul(0x9E37_79B9_7F4A_7C15) ^ place;
+    fn word(&self, direction: Direction, word_index: u64) -> u64 {
+        let mut bits = (self.number << 1 | direction as u64).wrapping_mul(0x9E37_79B9_7F4A_7C15) ^ word_index;
         bits = bits.wrapping_add(0x9E37_79B9_7F4A_7C15);
         bits = (bits ^ (bits >> 30)).wrapping_mul(0xBF58_476D_1CE4_E5B9);
         bits = (bits ^ (bits >> 27)).wrapping_mul(0x94D0_49BB_1331_11EB);

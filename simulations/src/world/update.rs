@@ -91,7 +91,7 @@ impl World {
 
     /// Makes a host's next worker run the previous binary.
     pub(crate) fn choose_previous(&mut self, index: usize) -> Result<(), String> {
-        let releases = self.hosts[index].releases.clone().ok_or("the host installs no releases")?;
+        let releases = self.hosts[index].releases.clone().ok_or("the host does not support installing releases")?;
         self.hosts[index].settings.release.version = releases.installation().previous.ok_or("nothing was installed")?;
         releases.settle(not_starting(), None);
         Ok(())

@@ -231,7 +231,7 @@ impl Engine for Access {
         self.call(Request::Change, move |_, truth| {
             let replica = ReplicaId { workload: plan.workload.clone(), epoch };
             if !digests(&plan.program).all(|digest| truth.machine(host).images.contains_key(&digest)) {
-                truth.unprepared.push(format!("{replica:?} was to start on {host:?} without its image"));
+                truth.unprepared.push(format!("{replica:?} was asked to start on {host:?} without its image"));
                 return Err(missing("image"));
             }
             for service in plan.program.containers.iter().flat_map(|spec| spec.images.keys()) {

@@ -28,7 +28,7 @@ pub(super) fn start(
     let replica = ReplicaId { workload: plan.workload.clone(), epoch };
     let machine = truth.machine(host);
     if !digests(&plan.program).all(|digest| machine.images.contains_key(&digest)) {
-        truth.unprepared.push(format!("the one-off {replica:?} was to start on {host:?} without its image"));
+        truth.unprepared.push(format!("the one-off {replica:?} was asked to start on {host:?} without its image"));
         return Err(EngineError::refused("the engine has no such image"));
     }
     let is_leased = machine.keepers.get(&replica).filter(|keeper| keeper.is_open).map(|keeper| keeper.is_leased);

@@ -79,7 +79,7 @@ impl ProjectEngine for Access {
             let workload = &plan.workload;
             let replica = ReplicaId { workload: workload.clone(), epoch: site.epoch };
             if !digests(&plan.program).all(|digest| truth.machine(host).images.contains_key(&digest)) {
-                truth.unprepared.push(format!("{replica:?} was to start on {host:?} without its image"));
+                truth.unprepared.push(format!("{replica:?} was asked to start on {host:?} without its image"));
                 return Err(missing("image"));
             }
             let listed = if site.is_lasting { ReplicaId::lasting(workload.clone()) } else { replica };
