@@ -153,7 +153,7 @@ pub trait ClusterInfo {
         false
     }
 
-    /// Whether the cluster has agreed that nodes do not reach this relay.
+    /// Whether the cluster has agreed that nodes cannot reach this relay.
     #[doc(hidden)]
     fn is_unreachable(&self, _relay: NodeId) -> bool {
         false

@@ -64,7 +64,7 @@ fn nodes_consistent(state: &ClusterState) -> Result<(), String> {
     }
     for node in state.issuers.keys() {
         let control = nodes.get(node).is_some_and(|record| record.roles.contains(&Role::Control));
-        holds(control, || format!("{node} signs and is no control node"))?;
+        holds(control, || format!("{node} signs but is not a control node"))?;
         holds(!nodes[node].awaits_promotion, || format!("{node} signs and awaits its promotion"))?;
     }
     holds(state.cluster.is_none() || !state.issuers.is_empty(), || "the cluster has no issuer".to_owned())
@@ -82,7 +82,7 @@ fn links_consistent(state: &ClusterState) -> Result<(), String> {
         holds(!spec.is_circular(), || format!("{link} connects a node to itself"))?;
         for node in spec.consumers.keys().chain([&spec.target]) {
             let there = state.nodes.get(node).is_some_and(|record| record.roles.contains(&Role::Node));
-            holds(there, || format!("{link} has the end {node}, which is no node"))?;
+            holds(there, || format!("{link} has the end {node}, which is not a node"))?;
         }
         holds((1..=SPREAD_MAX).contains(&spec.spread), || format!("{link} has the spread {}", spec.spread))?;
         host_and_port("the target address", &spec.target_address).map_err(|refusal| refusal.to_string())?;

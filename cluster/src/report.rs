@@ -54,7 +54,7 @@ macro_rules! fleet_report {
             pub loads: BTreeMap<NodeId, RelayLoad>,
             /// Its individual circuits, at most [`crate::limits::REPORT_CIRCUITS_MAX`].
             pub circuits: Vec<CircuitReport>,
-            /// The links whose target it does not reach, at most [`crate::limits::REPORT_TARGETS_MAX`].
+            /// The links whose target it cannot reach, at most [`crate::limits::REPORT_TARGETS_MAX`].
             #[serde(default, with = "Since::<2>")]
             pub failing_targets: BTreeMap<LinkId, TargetFailure>,
             /// The links for which it cannot listen, at most [`crate::limits::REPORT_TARGETS_MAX`].

@@ -250,5 +250,5 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "At least one media balancer does not reach media relay {{ $labels.relay }}."
+          summary: "At least one media balancer cannot reach media relay {{ $labels.relay }}."
           description: "Check the media relay and its UDP port. `postroad media status` shows what each balancer sees."

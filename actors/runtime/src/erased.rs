@@ -16,7 +16,7 @@ use crate::{
     mailbox::{Classified, FinishedTurn},
 };
 
-const OWN_TYPE: &str = "a handle has the types of its actor";
+const OWN_TYPE: &str = "a handle's types should match its actor's types";
 
 /// An event of any behavior.
 pub(crate) struct AnyEvent {

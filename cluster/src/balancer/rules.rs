@@ -195,7 +195,7 @@ pub(super) fn check(records: &Records, cluster: &dyn ClusterInfo) -> Result<(), 
         }
         for node in &spec.on {
             let there = cluster.check_role(*node, Role::Node).is_ok();
-            holds(there, || format!("balancer {name} runs on {node}, which is no node"))?;
+            holds(there, || format!("balancer {name} runs on {node}, which is not a node"))?;
         }
         holds(record.changed <= cluster.version(), || format!("balancer {name} is newer than the state"))?;
     }

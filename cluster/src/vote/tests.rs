@@ -128,7 +128,7 @@ fn prober_cannot_cancel_another_vote_by_claiming_its_failure_domain() {
         mesh.set_opinion(&[2, 3], &[4], Opinion::Missed);
         mesh.probers[3].domain = Some(domain);
         mesh.probers[3].links_domains = links_domains;
-        assert_eq!(mesh.hidden(), [] as [usize; 0], "a false accusation plus a broken path is no quorum");
+        assert_eq!(mesh.hidden(), [] as [usize; 0], "a false accusation plus a broken path is not a quorum");
     }
 }
 

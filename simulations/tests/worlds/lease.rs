@@ -3,8 +3,8 @@
 use postroad_simulations::lease::{Defect, Plan, run, sweep};
 
 // AV-52
-// AV-51 is covered by five tests: cuts, drifting clocks and paused hosts (here); whole nodes by default; a voter that
-// restarts; a real keeper; real containers.
+// Five tests cover AV-51. This one covers partitions, clock drift and paused hosts. The others cover complete nodes
+// with default settings, a voter restart, a real keeper, and real containers.
 #[test]
 fn lease_simulation_never_runs_two_replicas() {
     let total = sweep(1, 40, None);

@@ -270,8 +270,8 @@ fn restricting_workload_to_one_node_drops_lease_without_restart() {
     });
 }
 
-// The lease holder is not the node that remains in the workload. It stops slowly, with or without being notified by a
-// control node.
+// The workload is restricted to a node other than the current lease holder. The holder's replica stops slowly, with or
+// without being notified by a control node.
 #[test]
 fn lease_is_dropped_only_after_replica_on_other_node_stops() {
     for is_cut in [false, true] {

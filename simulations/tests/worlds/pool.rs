@@ -147,7 +147,11 @@ impl Watch {
                 MoveReason::Nearer | MoveReason::Assigned => was_faulty(seconds(300)),
                 _ => was_faulty(seconds(5)),
             };
-            assert!(is_justified, "from {from} to {to} as {reason}, with {:?} and {:?}", self.faults, self.healed);
+            assert!(
+                is_justified,
+                "unjustified move from {from} to {to} ({reason}); active faults: {:?}, healed: {:?}",
+                self.faults, self.healed
+            );
             self.moves.push((from, to, reason));
         }
     }

@@ -26,7 +26,7 @@ tests:
       - { eval_time: 4m, alertname: PostroadFailing, exp_alerts: [] }
       - { eval_time: 7m, alertname: PostroadLinkDown, exp_alerts: [] }
 
-  - name: a control node that is cut off is no outage while another one leads
+  - name: a control node that is cut off is not an outage while another one leads
     interval: 1m
     input_series:
       - series: 'postroad_problem{job="postroad", instance="a", code="CONTROL_NO_LEADER", subject="control", severity="failing", scope="cluster"}'

@@ -76,7 +76,7 @@ pub(crate) const NOT_WALKED: &[(&str, &[&str])] = &[
     ),
     ("downgrade_is_allowed_only_until_level_rises in simulations/tests/worlds/level.rs", &["LEVEL_UNSUPPORTED"]),
     (
-        "it ends a connection between machines, and is no answer to a command",
+        "it ends a connection between machines, and is not a response to a command",
         &[
             "POLICY_MISMATCH",
             "GRANT_EXPIRED",

@@ -35,7 +35,7 @@ const FILL: &str = "for name in $(seq 10 29); do head -c 2000000 /dev/urandom >/
 /// More than the size of the data, so a vault of this size also contains part of the fetched restore point.
 const BEYOND_PRESENT_BYTES: u64 = 55_000_000;
 
-/// The externally visible states of the host's errand.
+/// The externally visible states of the host's restore task.
 #[derive(Clone, Copy, Debug)]
 enum Step {
     Opening,

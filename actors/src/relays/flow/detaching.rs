@@ -77,12 +77,12 @@ pub(super) async fn lead(circuit: Arc<Circuit>, exchange: Arc<Exchange>, clock: 
     exchange.reach(Progress::Unable);
 }
 
-/// Asks the other end to open no more flows, and waits until both ends know the same flows. Returns the exchange's
-/// stream once the worker wants those detached, and `None` if the exchange ends before that.
+/// Asks the other end to stop opening flows, and waits until both ends agree on the set of flows. Returns the
+/// exchange's stream once the worker asks to detach the flows, or `None` if the exchange ends first.
 async fn hold(circuit: &Circuit, exchange: &Exchange, clock: &dyn Clock) -> Option<Messages> {
     let opened = Stream::open(&circuit.connection, &codec::encode(&DetachFrame), std::future::pending()).await;
     let mut messages = Messages::new(opened.ok()?)?;
-    // The other end accepts streams in order, so it has all of this end's by now.
+    // The other end accepts streams in order, so by now it has accepted every stream that this end opened.
     let DetachMessage::Holding { opened_below } = messages.read().await? else { return None };
     while !circuit.has_accepted(opened_below) && circuit.connection.close_reason().is_none() {
         sleep(clock, DETACH_CHECK_INTERVAL).await;

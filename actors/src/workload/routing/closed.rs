@@ -13,10 +13,10 @@ use postroad_core::collect::Collect;
 
 use super::Routing;
 
-/// How long after the node's start its sessions with the relays may still be opening.
+/// The grace period after startup for the node to open its relay sessions.
 const SESSIONS_WAIT: Duration = Duration::from_secs(10);
 
-/// For each relay, the round-trip time or the reason why this node does not reach it.
+/// For each relay, the round-trip time or the reason why this node cannot reach it.
 type Sessions = BTreeMap<NodeId, Result<u64, String>>;
 
 impl Routing {
@@ -35,8 +35,8 @@ impl Routing {
         closed.into_iter().map(|(workload, reason)| (workload, bounded(&reason))).collect_map()
     }
 
-    /// The workloads whose lease holder is unknown to this node, and cannot be looked up because the node does not
-    /// reach a quorum of voters.
+    /// The workloads whose lease holder this node does not know and cannot look up, because it cannot reach a quorum of
+    /// voters.
     fn unlocated(&self, snapshot: &NodeSnapshot, sessions: &Sessions) -> Vec<(Name, String)> {
         let mut found = Vec::new();
         let is_starting = self.node.now().duration_since(self.started) < SESSIONS_WAIT;
@@ -56,8 +56,8 @@ impl Routing {
             let reached = all - missed.len();
             if reached < item.lease.majority() && item.lease.wanted != Wanted::Stopped && self.seeks_holder(name) {
                 let reason = format!(
-                    "it cannot locate the replica, because it reaches only {reached} of the {all} voting relays; check \
-                     that these hosts are up, and then the network path to them: {}",
+                    "it cannot locate the replica, because it can reach only {reached} of the {all} voting relays. \
+                     Check that these hosts are up, and then check the network path to them: {}",
                     some(missed)
                 );
                 found.push((name.clone(), reason));

@@ -17,7 +17,7 @@ impl View<'_> {
         self.missed_voters(record, node).or_else(|| self.taken_port(name, record, node))
     }
 
-    /// Reports a node that cannot win the lease because it does not reach a quorum of the voters. Returns `None` if too
+    /// Reports a node that cannot win the lease because it cannot reach a quorum of the voters. Returns `None` if too
     /// few voters are working at all, because that is not this node's fault.
     fn missed_voters(&self, record: &WorkloadRecord, node: NodeId) -> Option<String> {
         let voters = record.lease.voters.iter().map(|voter| voter.relay());
@@ -28,7 +28,7 @@ impl View<'_> {
             return None;
         }
         Some(format!(
-            "it reaches only {reached} of the {} voting relays, and needs {needed}",
+            "it can reach only {reached} of the {} voting relays, and needs {needed}",
             record.lease.voters.len()
         ))
     }

@@ -162,7 +162,7 @@ pub struct IngressName {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Moment {
     pub at: WallTime,
-    /// The probers' assessments of servers that they did not reach reliably, by server and prober.
+    /// The probers' assessments of servers that they could not reach reliably, by server and prober.
     pub opinions: BTreeMap<String, BTreeMap<String, Opinion>>,
     /// Servers that received no new connections.
     pub verdicts: BTreeMap<String, Verdict>,

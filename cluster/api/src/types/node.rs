@@ -65,7 +65,7 @@ pub struct LevelRaised {
     pub level: Level,
 }
 
-/// The result of resetting a time that had run ahead of the real time.
+/// The result of `node reset-time`, which resets a recorded time that is in the future.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TimeReset {
     /// How far it was ahead, in milliseconds.

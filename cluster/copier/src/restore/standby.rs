@@ -1,5 +1,5 @@
-//! Handles a restore on a standby that was made the owner for that restore. Its files are still its newest copy, which
-//! its earlier copies depend on.
+//! Handles a restore on a standby that was made the owner for that restore. The files on its disk still serve as the
+//! newest copy, and the earlier copies share blocks with them.
 
 use postroad_core::time::WallTime;
 

@@ -79,7 +79,7 @@ impl AddressVote<'_> {
         let marked = record.mark.as_ref().map(|mark| mark.bad_addresses.clone());
         let before = marked.unwrap_or_else(|| self.addresses_from_verdict(server, &heard));
         let reported = || heard.iter().flat_map(|(_, probes)| &probes.addresses);
-        // Forget an address that the name no longer resolves to. A lack of reports is no evidence of that (MH-22).
+        // Forget an address that the name no longer resolves to. A lack of reports is not evidence of that (MH-22).
         let is_known = heard.iter().any(|(_, probes)| probes.last.is_ok());
         let kept = before.keys().copied().filter(|_| !is_known);
         let all: BTreeSet<IpAddr> = reported().map(|(address, _)| *address).chain(kept).collect_set();

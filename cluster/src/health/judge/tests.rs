@@ -27,7 +27,7 @@ struct Fleet {
     now_s: u64,
     counts: BTreeMap<(u64, u64), (u64, u16)>,
     entries: u64,
-    /// How many addresses of `s1` are probed, and which node does not reach which of them.
+    /// How many addresses of `s1` are probed, and which node cannot reach which of them.
     addresses: u8,
     blocked: Vec<(u64, u8)>,
 }

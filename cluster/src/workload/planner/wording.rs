@@ -80,8 +80,8 @@ fn describe_reason(reason: Reason, name: NameOf<'_>) -> String {
             format!("The promotion is waiting for {} to record that it rejects copies from the old owner.", name(to))
         }
         Reason::RestoreUnresolved => {
-            "An operator must choose a node and promote it. A host reports a more recent owner of the data than the \
-             backup has, and that owner has not reported."
+            "An operator must choose a node and promote it. According to one host, the data changed owner after the \
+             backup was taken, and the new owner has not reported to the leader."
                 .to_owned()
         }
         Reason::OwnerUnavailable { owner } => format!(
@@ -179,8 +179,9 @@ fn describe_reason(reason: Reason, name: NameOf<'_>) -> String {
         Reason::RestartHalted => "The restart is halted because a restarted replica failed.".to_owned(),
 
         Reason::VotersRemoved => {
-            "Most of the lease's voters were removed. The leader will choose new voters or continue without a lease \
-             once all old promises have expired and a candidate has been reporting for that long."
+            "Most of the lease's voters were removed. The leader will choose new voters or continue without a lease. \
+             It first waits until all old promises have expired and a candidate has been reporting for the full \
+             lifetime of a promise."
                 .to_owned()
         }
         Reason::VotersChangedLately => {

@@ -23,7 +23,7 @@ pub enum CellKind {
     Unsure,
     /// Its probes often fail.
     Lossy,
-    /// The prober does not reach the server.
+    /// The prober cannot reach the server.
     Missed,
     /// Its last probe is too old to count.
     Stale,
@@ -250,7 +250,7 @@ fn misses(row: &Row<'_>, zone: &Range<usize>) -> bool {
     missing >= ZONE_MISSES && 2 * missing > reporting
 }
 
-/// Whether a zone does not reach a server that others reach (MH-13).
+/// Whether a zone cannot reach a server that other zones can reach (MH-13).
 fn is_cut_off(row: &Row<'_>, zone: &Range<usize>) -> bool {
     misses(row, zone) && row.cells.iter().any(|cell| !zone.contains(&cell.column) && cell.kind.is_reached())
 }

@@ -24,7 +24,7 @@ pub struct Stretch<'a> {
 }
 
 impl Stretch<'_> {
-    /// Returns the number of pairs in which the prober did not reach the server.
+    /// Returns the number of pairs in which the prober could not reach the server.
     pub fn missed(&self) -> usize {
         let opinions = self.moment.opinions.values().flat_map(BTreeMap::values);
         opinions.filter(|opinion| **opinion == Opinion::Missed).count()

@@ -123,7 +123,7 @@ impl FlowPieces {
         }
     }
 
-    /// Repeats on a new trunk how much the application has consumed. The previous trunk's notice may have been lost,
+    /// Resends the application's consumed total on a new trunk. The previous trunk's notice may have been lost,
     /// which would leave the sender's window full.
     pub(super) fn resend_consumed(&self, notices: &Arc<Notices>) {
         if let Some(inbox) = self.lock().as_mut() {
