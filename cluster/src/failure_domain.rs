@@ -274,16 +274,20 @@ mod tests {
     #[test]
     fn single_bridging_domain_does_not_merge_independent_groups() {
         let honest = [domain("h1", "p1", "n1"), domain("h2", "p2", "n2"), domain("h3", "p3", "n3")];
-        for place in 0..=honest.len() {
+        for position in 0..=honest.len() {
             let mut domains = honest.to_vec();
-            domains.insert(place, domain("h1", "p2", "n3"));
+            domains.insert(position, domain("h1", "p2", "n3"));
             let found = groups(&domains.iter().collect::<Vec<_>>());
             let numbers: BTreeSet<_> = found.iter().filter_map(|member| member.group).collect();
             assert_eq!(numbers.len(), 4, "{found:?}");
-            assert!(found.iter().enumerate().all(|(at, member)| member.is_link == (at == place)), "{found:?}");
-            assert_eq!(found[place].related, numbers, "the bridge should be related to every group");
-            let first = &found[usize::from(place == 0)];
-            assert_eq!(first.related, [first.group, found[place].group].into_iter().flatten().collect(), "{found:?}");
+            assert!(found.iter().enumerate().all(|(at, member)| member.is_link == (at == position)), "{found:?}");
+            assert_eq!(found[position].related, numbers, "the bridge should be related to every group");
+            let first = &found[usize::from(position == 0)];
+            assert_eq!(
+                first.related,
+                [first.group, found[position].group].into_iter().flatten().collect(),
+                "{found:?}"
+            );
         }
     }
 }

@@ -269,19 +269,19 @@ pub const fn arranged<R, const N: usize>(fields: &[Field<R>; N], order: &[&str])
     // These are `while` loops because file schemas are built in const context.
     let mut arranged = *fields;
     let mut count = 0;
-    let mut place = 0;
-    while place < order.len() {
-        let is_rest = is_same(order[place], "*");
+    let mut position = 0;
+    while position < order.len() {
+        let is_rest = is_same(order[position], "*");
         let mut index = 0;
         while index < N {
             let flag = fields[index].flag;
-            if is_same(order[place], flag) || (is_rest && !is_among(flag, order)) {
+            if is_same(order[position], flag) || (is_rest && !is_among(flag, order)) {
                 arranged[count] = fields[index];
                 count += 1;
             }
             index += 1;
         }
-        place += 1;
+        position += 1;
     }
     assert!(count == N, "the order must list every option");
     arranged

@@ -300,9 +300,9 @@ async fn flood_from_one_network_does_not_starve_others() {
         (stream, answered)
     };
     let mut clients = Vec::new();
-    for place in 0..17 {
+    for index in 0..17 {
         let (client, answered) = connect([127, 0, 0, 1]).await;
-        assert_eq!(answered, place < 16, "client {place}");
+        assert_eq!(answered, index < 16, "client {index}");
         clients.push(client);
     }
     assert!(connect([127, 0, 1, 1]).await.1);

@@ -169,8 +169,8 @@ impl<E: Classified> Mailbox<E> {
     }
 
     fn enqueue_latest(&mut self, key: u64, queued: QueuedEvent<E>) -> Result<(), MailboxError> {
-        if let Some(place) = self.states.get(&key)
-            && let Some(waiting) = self.queue.get_mut((place - self.taken) as usize)
+        if let Some(index) = self.states.get(&key)
+            && let Some(waiting) = self.queue.get_mut((index - self.taken) as usize)
         {
             // The new state keeps the older one's position and waiting time, so frequent updates cannot starve it.
             waiting.event = queued.event;

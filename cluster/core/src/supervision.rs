@@ -83,68 +83,68 @@ impl Supervision {
         if self.places.contains_key(&id) {
             return;
         }
-        let place = self.next_place;
+        let position = self.next_place;
         self.next_place += 1;
-        self.places.insert(id.clone(), place);
-        self.to_start.insert(place);
+        self.places.insert(id.clone(), position);
+        self.to_start.insert(position);
         let child = Child { id, rule, phase: Phase::Idle, run: 0, failures_in_a_row: 0, wanted: true };
-        self.children.insert(place, child);
+        self.children.insert(position, child);
     }
 
     /// Returns the position of the child `id` if its current run is `run`.
     fn position_of(&self, id: &str, run: u64) -> Option<u64> {
-        let place = *self.places.get(id)?;
-        (self.children.get(&place)?.run == run).then_some(place)
+        let position = *self.places.get(id)?;
+        (self.children.get(&position)?.run == run).then_some(position)
     }
 
     fn remove(&mut self, id: &str, effects: &mut Vec<Effect>) {
-        let Some(&place) = self.places.get(id) else { return };
-        let Some(child) = self.children.get_mut(&place) else { return };
+        let Some(&position) = self.places.get(id) else { return };
+        let Some(child) = self.children.get_mut(&position) else { return };
         child.wanted = false;
         match child.phase {
-            Phase::Idle | Phase::Waiting { .. } => self.forget(place, Exit::Normal, effects),
+            Phase::Idle | Phase::Waiting { .. } => self.forget(position, Exit::Normal, effects),
             Phase::Starting | Phase::Up { .. } => {
-                self.to_stop.insert(place);
+                self.to_stop.insert(position);
             }
             Phase::Stopping { .. } => {}
         }
     }
 
-    fn forget(&mut self, place: u64, exit: Exit, effects: &mut Vec<Effect>) {
-        self.to_start.remove(&place);
-        self.to_stop.remove(&place);
-        self.barriers.remove(&place);
-        if let Some(child) = self.children.remove(&place) {
+    fn forget(&mut self, position: u64, exit: Exit, effects: &mut Vec<Effect>) {
+        self.to_start.remove(&position);
+        self.to_stop.remove(&position);
+        self.barriers.remove(&position);
+        if let Some(child) = self.children.remove(&position) {
             self.places.remove(&child.id);
             effects.push(Effect::Forget { id: child.id, exit });
         }
     }
 
-    fn started(&mut self, place: u64, now: MonotonicTime) {
-        let Some(child) = self.children.get_mut(&place) else { return };
+    fn started(&mut self, position: u64, now: MonotonicTime) {
+        let Some(child) = self.children.get_mut(&position) else { return };
         if child.phase == Phase::Starting {
             child.phase = Phase::Up { since: now };
             self.busy = None;
         }
     }
 
-    fn exited(&mut self, turn: Turn, place: u64, exit: Exit, effects: &mut Vec<Effect>) {
-        let Some(child) = self.children.get_mut(&place) else { return };
+    fn exited(&mut self, turn: Turn, position: u64, exit: Exit, effects: &mut Vec<Effect>) {
+        let Some(child) = self.children.get_mut(&position) else { return };
         let phase = child.phase;
         if matches!(phase, Phase::Idle | Phase::Waiting { .. }) {
             return;
         }
         child.phase = Phase::Idle;
-        if self.busy == Some(place) {
+        if self.busy == Some(position) {
             self.busy = None;
         }
-        let asked = self.to_stop.remove(&place) || matches!(phase, Phase::Stopping { .. });
+        let asked = self.to_stop.remove(&position) || matches!(phase, Phase::Stopping { .. });
         if !child.wanted {
-            self.forget(place, exit, effects);
+            self.forget(position, exit, effects);
         } else if self.ending.is_some() {
             // The supervisor is stopping all its children, so this one is not restarted.
         } else if asked {
-            self.to_start.insert(place);
+            self.to_start.insert(position);
         } else {
             if let Phase::Up { since } = phase
                 && turn.now.duration_since(since) >= SUPERVISION_WINDOW
@@ -152,17 +152,17 @@ impl Supervision {
                 child.failures_in_a_row = 0;
             }
             match (child.rule.restart, &exit) {
-                (Restart::Temporary, _) | (Restart::Transient, Exit::Normal) => self.forget(place, exit, effects),
-                (Restart::Permanent | Restart::Transient, _) => self.restart(turn, place, exit, effects),
+                (Restart::Temporary, _) | (Restart::Transient, Exit::Normal) => self.forget(position, exit, effects),
+                (Restart::Permanent | Restart::Transient, _) => self.restart(turn, position, exit, effects),
             }
         }
     }
 
-    fn restart(&mut self, turn: Turn, place: u64, exit: Exit, effects: &mut Vec<Effect>) {
+    fn restart(&mut self, turn: Turn, position: u64, exit: Exit, effects: &mut Vec<Effect>) {
         while self.restarts.front().is_some_and(|at| turn.now.duration_since(*at) >= SUPERVISION_WINDOW) {
             self.restarts.pop_front();
         }
-        let Some(child) = self.children.get_mut(&place) else { return };
+        let Some(child) = self.children.get_mut(&position) else { return };
         let is_crash = !matches!(&exit, Exit::Failed(error) if error == OPERATOR_RESTART);
         if is_crash && self.restarts.len() >= SUPERVISION_RESTARTS_MAX {
             let reason = format!(
@@ -187,25 +187,25 @@ impl Supervision {
         child.phase = Phase::Waiting { until: at };
         effects.push(Effect::Restart { id: child.id.clone(), run: child.run, exit, backoff, at });
         if child.rule.strategy == Strategy::RestForOne {
-            self.barriers.insert(place);
-            let later = self.children.range(place + 1..);
+            self.barriers.insert(position);
+            let later = self.children.range(position + 1..);
             let running = later.filter(|(_, child)| matches!(child.phase, Phase::Starting | Phase::Up { .. }));
-            self.to_stop.extend(running.map(|(place, _)| *place));
+            self.to_stop.extend(running.map(|(position, _)| *position));
         }
     }
 
-    fn due(&mut self, place: u64) {
-        if let Some(child) = self.children.get_mut(&place)
+    fn due(&mut self, position: u64) {
+        if let Some(child) = self.children.get_mut(&position)
             && matches!(child.phase, Phase::Waiting { .. })
         {
             child.phase = Phase::Idle;
-            self.barriers.remove(&place);
-            self.to_start.insert(place);
+            self.barriers.remove(&position);
+            self.to_start.insert(position);
         }
     }
 
-    fn overdue(&mut self, turn: Turn, place: u64, effects: &mut Vec<Effect>) {
-        let Some(child) = self.children.get_mut(&place) else { return };
+    fn overdue(&mut self, turn: Turn, position: u64, effects: &mut Vec<Effect>) {
+        let Some(child) = self.children.get_mut(&position) else { return };
         match child.phase {
             Phase::Stopping { killed: false } => {
                 child.phase = Phase::Stopping { killed: true };
@@ -215,7 +215,7 @@ impl Supervision {
                 effects.push(Effect::OverdueAt { id, run, at: turn.now.saturating_add(SUPERVISION_KILL_WITHIN) });
             }
             // The killed child is stuck in a turn. It cannot handle events or perform effects, so treat it as exited.
-            Phase::Stopping { killed: true } => self.exited(turn, place, Exit::Killed, effects),
+            Phase::Stopping { killed: true } => self.exited(turn, position, Exit::Killed, effects),
             _ => {}
         }
     }
@@ -227,10 +227,10 @@ impl Supervision {
         self.ending = Some(ending);
         self.to_start.clear();
         self.barriers.clear();
-        for (place, child) in &mut self.children {
+        for (position, child) in &mut self.children {
             match child.phase {
                 Phase::Starting | Phase::Up { .. } => {
-                    self.to_stop.insert(*place);
+                    self.to_stop.insert(*position);
                 }
                 Phase::Waiting { .. } => child.phase = Phase::Idle,
                 Phase::Idle | Phase::Stopping { .. } => {}
@@ -243,12 +243,12 @@ impl Supervision {
         if self.busy.is_some() {
             return;
         }
-        while let Some(place) = self.to_stop.pop_last() {
-            if let Some(child) = self.children.get_mut(&place)
+        while let Some(position) = self.to_stop.pop_last() {
+            if let Some(child) = self.children.get_mut(&position)
                 && matches!(child.phase, Phase::Up { .. })
             {
                 child.phase = Phase::Stopping { killed: false };
-                self.busy = Some(place);
+                self.busy = Some(position);
                 let id = child.id.clone();
                 let run = child.run;
                 effects.push(Effect::Stop { id: id.clone(), run });
@@ -267,19 +267,19 @@ impl Supervision {
             return;
         }
         let barrier = self.barriers.first().copied().unwrap_or(u64::MAX);
-        let Some(place) = self.to_start.first().copied().filter(|place| *place < barrier) else {
+        let Some(position) = self.to_start.first().copied().filter(|position| *position < barrier) else {
             if !self.ready {
                 self.ready = true;
                 effects.push(Effect::Ready);
             }
             return;
         };
-        self.to_start.remove(&place);
-        if let Some(child) = self.children.get_mut(&place) {
+        self.to_start.remove(&position);
+        if let Some(child) = self.children.get_mut(&position) {
             self.next_run += 1;
             child.run = self.next_run;
             child.phase = Phase::Starting;
-            self.busy = Some(place);
+            self.busy = Some(position);
             effects.push(Effect::Start { id: child.id.clone(), run: child.run });
         }
     }
@@ -306,23 +306,23 @@ impl Behavior for Supervision {
             Event::Add { id, rule } => self.insert(id, rule),
             Event::Remove { id } => self.remove(&id, effects),
             Event::Started { id, run } => {
-                if let Some(place) = self.position_of(&id, run) {
-                    self.started(place, turn.now);
+                if let Some(position) = self.position_of(&id, run) {
+                    self.started(position, turn.now);
                 }
             }
             Event::Exited { id, run, exit } => {
-                if let Some(place) = self.position_of(&id, run) {
-                    self.exited(turn, place, exit, effects);
+                if let Some(position) = self.position_of(&id, run) {
+                    self.exited(turn, position, exit, effects);
                 }
             }
             Event::Due { id, run } => {
-                if let Some(place) = self.position_of(&id, run) {
-                    self.due(place);
+                if let Some(position) = self.position_of(&id, run) {
+                    self.due(position);
                 }
             }
             Event::Overdue { id, run } => {
-                if let Some(place) = self.position_of(&id, run) {
-                    self.overdue(turn, place, effects);
+                if let Some(position) = self.position_of(&id, run) {
+                    self.overdue(turn, position, effects);
                 }
             }
             Event::Stop => self.end(Ending::Stop),

@@ -50,8 +50,8 @@ pub fn rank(pair: [NodeId; 2], relays: &[RankedRelay<'_>], channels: usize, befo
 /// (RP-15).
 fn include_remote(order: &mut [RankedRelay<'_>], channels: usize) {
     let last = channels.saturating_sub(2);
-    if let Some(place) = order.iter().position(|ranked| !ranked.is_local).filter(|place| *place > last) {
-        order[last..=place].rotate_right(1);
+    if let Some(index) = order.iter().position(|ranked| !ranked.is_local).filter(|index| *index > last) {
+        order[last..=index].rotate_right(1);
     }
 }
 
@@ -60,8 +60,8 @@ fn include_remote(order: &mut [RankedRelay<'_>], channels: usize) {
 fn include_another_domain(order: &mut [RankedRelay<'_>], channels: usize) {
     let Some(first) = order.first().map(|ranked| ranked.domain) else { return };
     let is_apart = |ranked: &RankedRelay<'_>| !matches!(first.independence(ranked.domain), Independence::Shares(_));
-    if let Some(place) = order.iter().position(is_apart).filter(|place| channels > 1 && *place >= channels) {
-        order[channels - 1..=place].rotate_right(1);
+    if let Some(index) = order.iter().position(is_apart).filter(|index| channels > 1 && *index >= channels) {
+        order[channels - 1..=index].rotate_right(1);
     }
 }
 

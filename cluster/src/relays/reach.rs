@@ -25,16 +25,17 @@ pub fn unreachable(
     reports: &BTreeMap<NodeId, &Measured>,
     is_silent: impl Fn(NodeId) -> bool,
 ) -> BTreeSet<NodeId> {
-    let places: BTreeMap<NodeId, usize> = relays.iter().enumerate().map(|(place, relay)| (*relay, place)).collect_map();
-    let observer = |(place, (from, report)): (usize, (&NodeId, &&Measured))| {
+    let indexes: BTreeMap<NodeId, usize> =
+        relays.iter().enumerate().map(|(index, relay)| (*relay, index)).collect_map();
+    let observer = |(index, (from, report)): (usize, (&NodeId, &&Measured))| {
         // A relay's own report says nothing about the network path to it.
         let others = report.iter().filter(|(relay, _)| *relay != from);
         let opinion =
             |measured: &Result<u64, String>| if measured.is_ok() { Opinion::Reached } else { Opinion::Missed };
-        let opinions = others.filter_map(|(relay, measured)| Some((*places.get(relay)?, opinion(measured))));
+        let opinions = others.filter_map(|(relay, measured)| Some((*indexes.get(relay)?, opinion(measured))));
         // Each node counts as its own failure domain here, because only its own measurement matters and zones are not
         // weighted.
-        Ballot { domain: Some(place), opinions: opinions.collect(), ..Ballot::default() }
+        Ballot { domain: Some(index), opinions: opinions.collect(), ..Ballot::default() }
     };
     let observers: Vec<Ballot> = reports.iter().enumerate().map(observer).collect();
     let subjects = vec![Subject::default(); relays.len()];
@@ -44,11 +45,11 @@ pub fn unreachable(
     };
     let usual = judge(QUORUM);
     let silent = judge(1);
-    let found = |(relay, place): &(&NodeId, &usize)| {
+    let found = |(relay, index): &(&NodeId, &usize)| {
         let findings = if is_silent(**relay) { &silent } else { &usual };
-        findings[**place].verdict.is_some()
+        findings[**index].verdict.is_some()
     };
-    places.iter().filter(found).map(|(relay, _)| *relay).collect_set()
+    indexes.iter().filter(found).map(|(relay, _)| *relay).collect_set()
 }
 
 /// Decides which vote results a leader writes to the log during its term. From the log they reach every pair.

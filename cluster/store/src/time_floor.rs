@@ -113,9 +113,9 @@ impl TimeFloor {
 
     fn decode(row: &[u8]) -> Option<Self> {
         let row: &[u8; ROW_BYTES] = row.try_into().ok()?;
-        let number = |place: usize| {
+        let number = |index: usize| {
             let mut bytes = [0; 8];
-            bytes.copy_from_slice(&row[1 + 8 * place..9 + 8 * place]);
+            bytes.copy_from_slice(&row[1 + 8 * index..9 + 8 * index]);
             u64::from_le_bytes(bytes)
         };
         if row[0] & 0x7F != VERSION {

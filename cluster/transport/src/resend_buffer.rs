@@ -196,9 +196,9 @@ impl ResendBuffer {
     /// Returns the next entry to send, skipping any that have been acknowledged in the meantime.
     pub fn next_pending(&mut self, acknowledged: Option<u64>) -> Option<&mut Entry> {
         while self.pending > 0 {
-            let place = self.entries.len() - self.pending;
-            if acknowledged.is_none_or(|number| self.entries[place].number > number) {
-                return self.entries.get_mut(place);
+            let index = self.entries.len() - self.pending;
+            if acknowledged.is_none_or(|number| self.entries[index].number > number) {
+                return self.entries.get_mut(index);
             }
             self.pending -= 1;
         }

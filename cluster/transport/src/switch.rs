@@ -374,8 +374,8 @@ async fn read(socket: Arc<dyn UdpSocket>, shared: Arc<Shared>) {
         let now = shared.clock.now();
         {
             let mut table = shared.table();
-            for (place, (buffer, meta)) in buffers.iter_mut().zip(&meta).take(count).enumerate() {
-                sort(&mut table, now, place, buffer, meta, &mut runs);
+            for (index, (buffer, meta)) in buffers.iter_mut().zip(&meta).take(count).enumerate() {
+                sort(&mut table, now, index, buffer, meta, &mut runs);
             }
         }
         assembler.forward(&*socket, &shared, &buffers, &meta, &runs);

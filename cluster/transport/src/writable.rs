@@ -96,12 +96,12 @@ impl UdpPoller for Poller {
 pub(crate) fn send_in_pieces(socket: &dyn UdpSocket, transmit: &Transmit<'_>) -> io::Result<()> {
     let stride = transmit.segment_size.unwrap_or(transmit.contents.len()).max(1);
     let piece = (UDP_PAYLOAD_BYTES_MAX / stride).min(socket.send_segments_max()).max(1) * stride;
-    for (place, contents) in transmit.contents.chunks(piece).enumerate() {
+    for (index, contents) in transmit.contents.chunks(piece).enumerate() {
         let segment_size = (contents.len() > stride).then_some(stride);
         let sent = socket.try_send(&Transmit { contents, segment_size, ..transmit.clone() });
         match sent {
             Ok(()) => {}
-            Err(_) if place > 0 => return Ok(()),
+            Err(_) if index > 0 => return Ok(()),
             Err(error) => return Err(error),
         }
     }

@@ -413,7 +413,7 @@ fn reports_zeroed_foreign_swapped_and_missing_files() {
     };
     for name in ["log.redb", "state.redb", "node.redb"] {
         let whole = disk.content(name).unwrap();
-        let garbage: Vec<u8> = (0..whole.len()).map(|place| (place * 31 % 251) as u8).collect();
+        let garbage: Vec<u8> = (0..whole.len()).map(|position| (position * 31 % 251) as u8).collect();
         let other = disk.content(if name == "log.redb" { "state.redb" } else { "log.redb" }).unwrap();
         for (damaged, expected) in [
             (vec![0; whole.len()], "STORE_CORRUPT"),

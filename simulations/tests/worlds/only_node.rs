@@ -37,7 +37,7 @@ async fn set(world: &World, spec: WorkloadSpec) {
 }
 
 /// Waits for a condition while asserting that at most one replica runs. The simulation only checks that under a lease.
-async fn alone_until(world: &World, what: &str, limit: u64, is: impl Fn() -> bool) -> Duration {
+async fn until_with_at_most_one_replica(world: &World, what: &str, limit: u64, is: impl Fn() -> bool) -> Duration {
     until(what, seconds(limit), || {
         assert!(places(world).len() <= 1, "two replicas run before {what}");
         is()
@@ -60,7 +60,7 @@ fn cluster_status(world: &World, seen: &ProblemAges) -> Status {
 }
 
 /// The workload runs on `web`, and may run nowhere else. Its replicas take 10 s to stop.
-async fn alone(seed: u64) -> World {
+async fn single_node_world(seed: u64) -> World {
     let world = world_with(seed, &[WEB, DB]).await;
     world.replicas.set_ends_after(seconds(10));
     put(&world, spec(&world, &[WEB], "one")).await;
@@ -97,7 +97,7 @@ fn a_cluster_of_one_host_runs_and_updates_a_strict_workload() {
 #[test]
 fn single_node_workload_survives_partition_and_reboot_without_control_node() {
     run(|| async {
-        let mut world = alone(461).await;
+        let mut world = single_node_world(461).await;
         cut(&world, WEB, &[AMS, FRA, PAR, DB], true);
         stays(&world, &[host(WEB)], 90).await;
         assert_eq!(world.replicas.started(), 1);
@@ -112,14 +112,14 @@ fn single_node_workload_survives_partition_and_reboot_without_control_node() {
 
 /// The replica on `web` has just acquired a lease, and `db` is its second node.
 async fn leased_in_place(seed: u64) -> World {
-    let world = alone(seed).await;
+    let world = single_node_world(seed).await;
     add_second_node(&world).await;
     world
 }
 
 async fn add_second_node(world: &World) {
     set(world, spec(world, &[DB, WEB], "one")).await;
-    alone_until(world, "the workload has a lease", 30, || record(world).has_lease()).await;
+    until_with_at_most_one_replica(world, "the workload has a lease", 30, || record(world).has_lease()).await;
 }
 
 async fn confirmed(world: &World, limit: Duration) -> Duration {
@@ -148,7 +148,7 @@ fn workload_gains_failover_without_restart_when_cluster_grows_to_three_hosts() {
             world.join(index).await.unwrap();
             world.promote(index).await.unwrap();
         }
-        alone_until(&world, "the workload has a lease", 30, || record(&world).has_lease()).await;
+        until_with_at_most_one_replica(&world, "the workload has a lease", 30, || record(&world).has_lease()).await;
         sleep(seconds(20)).await;
         let status = cluster_status(&world, &ProblemAges::default()).workloads.remove(0);
         assert!(
@@ -159,7 +159,7 @@ fn workload_gains_failover_without_restart_when_cluster_grows_to_three_hosts() {
         stays(&world, &[host(AMS)], 30).await;
         assert_eq!(world.replicas.started(), 1);
         world.crash(AMS);
-        alone_until(&world, "another node takes over", 12, || places(&world).len() == 1).await;
+        until_with_at_most_one_replica(&world, "another node takes over", 12, || places(&world).len() == 1).await;
     });
 }
 
@@ -174,7 +174,8 @@ fn new_lease_fences_replica_within_a_minute_even_if_worker_crashes() {
             confirmed(&world, seconds(55)).await;
             assert_eq!(world.replicas.started(), 1);
             cut(&world, WEB, &[AMS, FRA, PAR, DB], true);
-            alone_until(&world, "the second node takes over", 12, || places(&world) == [host(DB)]).await;
+            until_with_at_most_one_replica(&world, "the second node takes over", 12, || places(&world) == [host(DB)])
+                .await;
         });
     }
 }
@@ -183,7 +184,7 @@ fn new_lease_fences_replica_within_a_minute_even_if_worker_crashes() {
 fn lease_confirmation_waits_full_timeout_for_old_or_unresponsive_keeper() {
     for is_silent in [false, true] {
         run(move || async move {
-            let world = alone(476).await;
+            let world = single_node_world(476).await;
             if is_silent {
                 world.replicas.stop_keepers(&api());
             } else {
@@ -204,7 +205,7 @@ fn replica_survives_partition_after_new_lease_is_removed() {
         let world = leased_in_place(477).await;
         stays(&world, &[host(WEB)], 5).await;
         set(&world, spec(&world, &[WEB], "one")).await;
-        alone_until(&world, "the workload has no lease", 60, || !record(&world).has_lease()).await;
+        until_with_at_most_one_replica(&world, "the workload has no lease", 60, || !record(&world).has_lease()).await;
         sleep(seconds(2)).await;
         cut(&world, WEB, &[AMS, FRA, PAR, DB], true);
         stays(&world, &[host(WEB)], 70).await;
@@ -216,7 +217,7 @@ fn replica_survives_partition_after_new_lease_is_removed() {
 fn no_other_node_starts_replica_while_new_lease_is_unconfirmed() {
     for (seed, after_ms, loses_worker) in [(462, 0, false), (468, 0, true), (469, 30, true), (470, 8_000, false)] {
         run(move || async move {
-            let mut world = alone(seed).await;
+            let mut world = single_node_world(seed).await;
             world.replicas.age_keepers(&api());
             add_second_node(&world).await;
             sleep(Duration::from_millis(after_ms)).await;
@@ -233,7 +234,7 @@ fn no_other_node_starts_replica_while_new_lease_is_unconfirmed() {
             order(&world, ReplicaOrder::Start).await;
             world.fabric.heal();
             order(&world, ReplicaOrder::MoveTo(world.hosts[DB].id.unwrap())).await;
-            alone_until(&world, "the workload has moved", 90, || places(&world) == [host(DB)]).await;
+            until_with_at_most_one_replica(&world, "the workload has moved", 90, || places(&world) == [host(DB)]).await;
         });
     }
 }
@@ -241,7 +242,7 @@ fn no_other_node_starts_replica_while_new_lease_is_unconfirmed() {
 #[test]
 fn restart_confirms_new_lease_immediately() {
     run(|| async {
-        let mut world = alone(471).await;
+        let mut world = single_node_world(471).await;
         world.replicas.age_keepers(&api());
         add_second_node(&world).await;
         stays(&world, &[host(WEB)], 20).await;
@@ -252,7 +253,7 @@ fn restart_confirms_new_lease_immediately() {
         let state = world.control().unwrap().control().consensus.as_ref().unwrap().state();
         assert!(state.audit.iter().any(|line| line.what.contains("runs only under its lease")), "{:?}", state.audit);
         world.crash(WEB);
-        alone_until(&world, "the second node takes over", 11, || places(&world) == [host(DB)]).await;
+        until_with_at_most_one_replica(&world, "the second node takes over", 11, || places(&world) == [host(DB)]).await;
     });
 }
 
@@ -262,7 +263,7 @@ fn restricting_workload_to_one_node_drops_lease_without_restart() {
         let world = running(463).await;
         let before = world.replicas.running(&api());
         set(&world, spec(&world, &[WEB], "one")).await;
-        alone_until(&world, "the workload has no lease", 10, || !record(&world).has_lease()).await;
+        until_with_at_most_one_replica(&world, "the workload has no lease", 10, || !record(&world).has_lease()).await;
         sleep(seconds(2)).await;
         cut(&world, WEB, &[AMS, FRA, PAR, DB], true);
         stays(&world, &[host(WEB)], 30).await;
@@ -281,7 +282,8 @@ fn lease_is_dropped_only_after_replica_on_other_node_stops() {
             cut(&world, WEB, &[AMS], is_cut);
             set(&world, spec(&world, &[DB], "one")).await;
             let has_left = || !record(&world).has_lease() && places(&world) == [host(DB)];
-            alone_until(&world, "the workload runs on the other node without a lease", 60, has_left).await;
+            until_with_at_most_one_replica(&world, "the workload runs on the other node without a lease", 60, has_left)
+                .await;
             stays(&world, &[host(DB)], 15).await;
             assert_eq!(world.replicas.started(), 2);
         });
@@ -291,7 +293,7 @@ fn lease_is_dropped_only_after_replica_on_other_node_stops() {
 #[test]
 fn changing_only_node_waits_for_proof_that_old_replica_stopped() {
     run(|| async {
-        let world = alone(465).await;
+        let world = single_node_world(465).await;
         cut(&world, WEB, &[AMS, FRA, PAR, DB], true);
         set(&world, spec(&world, &[DB], "one")).await;
         order(&world, ReplicaOrder::MoveTo(world.hosts[DB].id.unwrap())).await;
@@ -299,15 +301,19 @@ fn changing_only_node_waits_for_proof_that_old_replica_stopped() {
         let reason = cluster_status(&world, &ProblemAges::default()).workloads[0].reason.clone().unwrap();
         assert!(reason.contains("it may still be running on web"), "{reason}");
         world.fabric.heal();
-        alone_until(&world, "the workload has moved", 60, || places(&world) == [host(DB)]).await;
+        until_with_at_most_one_replica(&world, "the workload has moved", 60, || places(&world) == [host(DB)]).await;
 
         // A confirmed stop also proves that the old replica is gone.
         order(&world, ReplicaOrder::Stop).await;
-        alone_until(&world, "the workload has stopped", 30, || record(&world).stopped.is_some()).await;
+        until_with_at_most_one_replica(&world, "the workload has stopped", 30, || record(&world).stopped.is_some())
+            .await;
         cut(&world, DB, &[AMS, FRA, PAR, WEB], true);
         set(&world, spec(&world, &[WEB], "one")).await;
         order(&world, ReplicaOrder::Start).await;
-        alone_until(&world, "the workload runs on the first node", 10, || places(&world) == [host(WEB)]).await;
+        until_with_at_most_one_replica(&world, "the workload runs on the first node", 10, || {
+            places(&world) == [host(WEB)]
+        })
+        .await;
     });
 }
 

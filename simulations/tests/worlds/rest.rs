@@ -52,21 +52,21 @@ async fn sent_at_rest<const N: usize>(fleet: &Fleet, hosts: [usize; N]) -> [Sent
     let counts = Arc::new(Mutex::new([Sent::default(); N]));
     let counting = Arc::clone(&counts);
     fleet.world.fabric.tamper(Some(Box::new(move |datagram: Datagram| {
-        if let Some(place) = addresses.iter().position(|address| *address == datagram.from.ip()) {
+        if let Some(position) = addresses.iter().position(|address| *address == datagram.from.ip()) {
             let packet_type = Header::parse(&datagram.bytes).map(|header| header.packet_type);
-            let sent = &mut counting.lock().unwrap()[place];
+            let sent = &mut counting.lock().unwrap()[position];
             sent.packets += 1;
             sent.bytes += datagram.bytes.len() as u64 + HEADERS_BYTES;
             sent.probes += u64::from(matches!(packet_type, Some(PacketType::Probe | PacketType::Echo)));
         }
         vec![datagram]
     })));
-    let wake_ups = |place: usize| fleet.world.hosts[hosts[place]].clock.wake_ups();
+    let wake_ups = |position: usize| fleet.world.hosts[hosts[position]].clock.wake_ups();
     let before: [u64; N] = std::array::from_fn(wake_ups);
     sleep(COUNTED).await;
     fleet.world.fabric.tamper(None);
     let counts = *counts.lock().unwrap();
-    std::array::from_fn(|place| Sent { wake_ups: wake_ups(place) - before[place], ..counts[place] })
+    std::array::from_fn(|position| Sent { wake_ups: wake_ups(position) - before[position], ..counts[position] })
 }
 
 /// Prints a table row, and returns whether the rates are within these per-second limits.

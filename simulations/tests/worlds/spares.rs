@@ -325,9 +325,9 @@ fn idle_spare_sends_no_more_traffic_than_replica_node() {
         let sent = Arc::new(Mutex::new([0; 2]));
         let counting = Arc::clone(&sent);
         world.fabric.observe(Box::new(move |_, from, _, bytes, _| {
-            if let Some(place) = addresses.iter().position(|address| *address == from.ip()) {
+            if let Some(position) = addresses.iter().position(|address| *address == from.ip()) {
                 // Include the IPv4 and UDP headers.
-                counting.lock().unwrap()[place] += bytes + 28;
+                counting.lock().unwrap()[position] += bytes + 28;
             }
         }));
         sleep(seconds(60)).await;

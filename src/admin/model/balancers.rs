@@ -210,7 +210,7 @@ fn balancer(node: NodeId, definition: Definition<'_>, answers: &Answers<NodeBala
             }
         }
     }
-    row.checked()
+    row.truncated()
 }
 
 impl Balancer {
@@ -335,7 +335,7 @@ impl Balancer {
     }
 
     /// Truncates the row's lists and strings. Its node may be compromised, and the page has to fit in one message.
-    fn checked(mut self) -> Self {
+    fn truncated(mut self) -> Self {
         self.backends.stable_sort_by_key(|backend| backend.state);
         self.backends.truncate(BACKENDS_MAX);
         self.reads_to.truncate(BACKENDS_MAX);

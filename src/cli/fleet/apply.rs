@@ -102,9 +102,9 @@ impl Command {
                 self.add_together(context, stage.into(), &mut tally);
                 continue;
             }
-            for place in stage {
+            for index in stage {
                 if tally.failed.is_none() {
-                    tally.note(place, self.execute(context, &plan, place));
+                    tally.note(index, self.execute(context, &plan, index));
                 }
             }
         }
@@ -119,20 +119,20 @@ impl Command {
         while !additions.is_empty() || (tally.failed.is_none() && !coming.is_empty()) {
             let started = Instant::now();
             while tally.failed.is_none() && additions.has_capacity() && started.elapsed() < CONCURRENT_ADDS_MAX {
-                let Some(place) = coming.pop_front() else { break };
-                let change = &plan.changes[place];
+                let Some(index) = coming.pop_front() else { break };
+                let change = &plan.changes[index];
                 let Operation::Workload(prepared) = &change.operation else {
-                    tally.note(place, self.execute(context, plan, place));
+                    tally.note(index, self.execute(context, plan, index));
                     continue;
                 };
-                let checked = self.recheck(context, plan, place);
-                match checked.and_then(|()| additions.add(place, (**prepared).clone(), self.yes)) {
+                let checked = self.recheck(context, plan, index);
+                match checked.and_then(|()| additions.add(index, (**prepared).clone(), self.yes)) {
                     Ok(()) => tally.progress.line(format!("{} {}", change.title(), past_tense(change))),
-                    Err(failure) => tally.note(place, Err(failure)),
+                    Err(failure) => tally.note(index, Err(failure)),
                 }
             }
-            for (place, result) in additions.follow(tally.failed.is_some()) {
-                tally.note(place, result);
+            for (index, result) in additions.follow(tally.failed.is_some()) {
+                tally.note(index, result);
             }
         }
     }
@@ -144,9 +144,9 @@ impl Command {
 
     /// Checks that a resource is still unchanged, because an earlier rollout may have taken minutes. The second half of
     /// a split change is exempt, because its first half changed the resource.
-    fn recheck(&self, context: &Context, plan: &Plan, place: usize) -> Result<(), Failure> {
-        let change = &plan.changes[place];
-        if place > 0 && !matches!(change.operation, Operation::Links(..)) {
+    fn recheck(&self, context: &Context, plan: &Plan, index: usize) -> Result<(), Failure> {
+        let change = &plan.changes[index];
+        if index > 0 && !matches!(change.operation, Operation::Links(..)) {
             let mut now = Configuration::default();
             now.read_part(&context.client()?, change.kind, &change.name)?;
             if now.fingerprint(change.kind, &change.name)
@@ -158,9 +158,9 @@ impl Command {
         Ok(())
     }
 
-    fn execute(&self, context: &Context, plan: &Plan, place: usize) -> Result<Output, Failure> {
-        self.recheck(context, plan, place)?;
-        let change = &plan.changes[place];
+    fn execute(&self, context: &Context, plan: &Plan, index: usize) -> Result<Output, Failure> {
+        self.recheck(context, plan, index)?;
+        let change = &plan.changes[index];
         let client = context.client()?;
         match &change.operation {
             Operation::Setting(value) => {
@@ -174,7 +174,7 @@ impl Command {
             Operation::Workload(prepared) => {
                 // Do not wait for the first half of a split change. The workload may need its remaining links to become
                 // healthy.
-                let waits = !stages::is_first_half(&plan.changes, place);
+                let waits = !stages::is_first_half(&plan.changes, index);
                 prepared.clone().submit(context, self.yes, &self.following, waits)
             }
             Operation::Links(name, spec) => declared::link(context, name, spec, &self.following),
@@ -197,10 +197,10 @@ struct ApplyResults<'a> {
 }
 
 impl ApplyResults<'_> {
-    /// Records the result of the change at index `place`.
-    fn note(&mut self, place: usize, result: Result<Output, Failure>) {
+    /// Records the result of the change at `index`.
+    fn note(&mut self, index: usize, result: Result<Output, Failure>) {
         let plan = self.plan;
-        let change = &plan.changes[place];
+        let change = &plan.changes[index];
         let titled = |text: &str| printable(&format!("{}: {text}", change.title())).into_owned();
         if let Ok(ended) = &result {
             self.output.warnings.extend(ended.warnings.iter().map(String::as_str).map(titled));
@@ -215,7 +215,7 @@ impl ApplyResults<'_> {
                 });
                 self.applied += 1;
             }
-            first if self.failed.is_none() => self.failed = Some((place, first)),
+            first if self.failed.is_none() => self.failed = Some((index, first)),
             later => {
                 self.progress.line(match later {
                     Ok(ended) => printable_text(&ended),
@@ -229,10 +229,10 @@ impl ApplyResults<'_> {
     fn into_result(self) -> Result<Output, Failure> {
         let Self { plan, mut output, applied, failed, also_failed, .. } = self;
         output.data["applied"] = json!(applied);
-        let Some((place, result)) = failed else {
+        let Some((index, result)) = failed else {
             return Ok(Output { human: format!("applied {}", plan.summary()), ..output });
         };
-        let change = &plan.changes[place];
+        let change = &plan.changes[index];
         let source = plan.files.source(change.kind, &change.name).filter(|_| change.action != Action::Remove);
         let mut rest = format!("{applied} of {} changes were applied", plan.changes.len());
         if !also_failed.is_empty() {
@@ -241,7 +241,7 @@ impl ApplyResults<'_> {
         match result {
             Ok(ended) => {
                 output.data["outcome"] = ended.data["outcome"].clone();
-                output.data["stopped_at"] = json!(place);
+                output.data["stopped_at"] = json!(index);
                 let file = source.map(|source| format!(" in {}", source.path.display())).unwrap_or_default();
                 let stop = format!("apply stopped at {}{file}; {rest}. Run it again to resume", change.title());
                 let human = format!("{}\n{}", printable_text(&ended), printable(&stop));
@@ -250,7 +250,7 @@ impl ApplyResults<'_> {
             Err(failure) => {
                 let file = source.map(|source| format!("{}: ", located(source, &failure).location)).unwrap_or_default();
                 let message = format!("{file}{}: {}; {rest}", change.title(), failure.message);
-                let details = json!({ "applied": applied, "stopped_at": place, "cause": failure.details });
+                let details = json!({ "applied": applied, "stopped_at": index, "cause": failure.details });
                 Err(Failure { message: printable(&message).into_owned(), details, ..failure })
             }
         }

@@ -303,8 +303,8 @@ fn compose_files(workload: &Name, names: &[String]) -> Vec<String> {
     if names.is_empty() {
         return vec![format!("{workload}/compose.yaml")];
     }
-    let path = |(place, name): (usize, &String)| {
-        let folder = if names[..place].contains(name) { format!("{}/", place + 1) } else { String::new() };
+    let path = |(index, name): (usize, &String)| {
+        let folder = if names[..index].contains(name) { format!("{}/", index + 1) } else { String::new() };
         format!("{workload}/{folder}{}", name.replace('/', "_"))
     };
     names.iter().enumerate().map(path).collect()

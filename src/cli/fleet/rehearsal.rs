@@ -55,8 +55,8 @@ pub(super) fn order(mut waiting: Vec<Change>, files: &Files, cluster: &Cluster) 
     let mut model = SimulatedCluster::new(cluster);
     let mut ordered = Vec::new();
     while !waiting.is_empty() {
-        if let Some(place) = waiting.iter().position(|change| model.rehearse(change, files).is_ok()) {
-            ordered.push(waiting.remove(place));
+        if let Some(index) = waiting.iter().position(|change| model.rehearse(change, files).is_ok()) {
+            ordered.push(waiting.remove(index));
             continue;
         }
         // If workloads link to each other, one of them has to start without its links.
@@ -66,12 +66,12 @@ pub(super) fn order(mut waiting: Vec<Change>, files: &Files, cluster: &Cluster) 
             .map(|change| change.name.clone())
             .collect_set();
         let mut halves =
-            waiting.iter().enumerate().filter_map(|(place, change)| Some((place, split(change, &not_yet_added)?)));
-        let Some((place, (first, second))) = halves.find(|(_, (first, _))| model.rehearse(first, files).is_ok()) else {
+            waiting.iter().enumerate().filter_map(|(index, change)| Some((index, split(change, &not_yet_added)?)));
+        let Some((index, (first, second))) = halves.find(|(_, (first, _))| model.rehearse(first, files).is_ok()) else {
             return Err(refusals(&mut model, &waiting, files));
         };
         ordered.push(first);
-        waiting[place] = second;
+        waiting[index] = second;
     }
     Ok(ordered)
 }

@@ -39,9 +39,9 @@ fn mounted(draft: &Draft, kind: MountKind) -> Vec<(&str, ExclusiveResource<'_>)>
 /// Returns the indices of the changes, grouped by stage.
 pub(super) fn find(changes: &[Change]) -> Vec<Vec<usize>> {
     let mut additions = Vec::new();
-    for (place, change) in changes.iter().enumerate() {
+    for (index, change) in changes.iter().enumerate() {
         additions.push(match &change.operation {
-            Operation::Workload(prepared) if prepared.before.is_none() && !is_first_half(changes, place) => {
+            Operation::Workload(prepared) if prepared.before.is_none() && !is_first_half(changes, index) => {
                 Some(&prepared.draft)
             }
             _ => None,
@@ -51,10 +51,10 @@ pub(super) fn find(changes: &[Change]) -> Vec<Vec<usize>> {
 }
 
 /// Returns whether this change defers some of its workload's links to a later change.
-pub(super) fn is_first_half(changes: &[Change], place: usize) -> bool {
+pub(super) fn is_first_half(changes: &[Change], index: usize) -> bool {
     let is_second_half =
-        |later: &Change| matches!(later.operation, Operation::Links(..)) && later.name == changes[place].name;
-    changes[place + 1..].iter().any(is_second_half)
+        |later: &Change| matches!(later.operation, Operation::Links(..)) && later.name == changes[index].name;
+    changes[index + 1..].iter().any(is_second_half)
 }
 
 /// `additions` has one entry per change: the new workload, or `None` for any other kind of change.
@@ -64,11 +64,11 @@ fn group(additions: &[Option<&Draft>]) -> Vec<Vec<usize>> {
     let mut last_user_stage: BTreeMap<(&str, ExclusiveResource<'_>), usize> = BTreeMap::new();
     // The first stage that can still accept workloads.
     let mut first_open = 0;
-    for (place, addition) in additions.iter().enumerate() {
+    for (index, addition) in additions.iter().enumerate() {
         // A `--before-rollout` command gets its own stage, because it is not retried. It may depend on all earlier
         // changes, and later changes may depend on it.
         let Some(draft) = addition.filter(|draft| draft.spec.before_rollout.is_empty()) else {
-            stages.push(vec![place]);
+            stages.push(vec![index]);
             first_open = stages.len();
             continue;
         };
@@ -79,7 +79,7 @@ fn group(additions: &[Option<&Draft>]) -> Vec<Vec<usize>> {
         if stage == stages.len() {
             stages.push(Vec::new());
         }
-        stages[stage].push(place);
+        stages[stage].push(index);
         stage_by_name.insert(&draft.name, stage);
         // A `host` mount is shared, so it never waits. A later workload that wants the source as its data must wait.
         for used in uses.into_iter().chain(mounted(draft, MountKind::Host)) {
@@ -126,7 +126,7 @@ mod tests {
             let words: Vec<&str> = plan.split_whitespace().collect();
             let owned: Vec<_> = words.iter().copied().map(addition).collect();
             let additions: Vec<_> = owned.iter().map(Option::as_ref).collect();
-            let shown = |stage: &Vec<usize>| stage.iter().map(|place| words[*place]).collect::<Vec<_>>().join(" ");
+            let shown = |stage: &Vec<usize>| stage.iter().map(|index| words[*index]).collect::<Vec<_>>().join(" ");
             assert_eq!(group(&additions).iter().map(shown).collect::<Vec<_>>().join(" | "), expected, "{plan}");
         }
     }

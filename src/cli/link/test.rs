@@ -159,10 +159,10 @@ fn chart(loss: &RelayLoss) -> Vec<String> {
     let each = shown.len().div_ceil(COLUMNS);
     let bar = |slowest: u64| BARS[((slowest / min).max(1).ilog2() as usize).min(BARS.len() - 1)];
     let bars: String = shown.chunks(each).map(|chunk| bar(chunk.iter().copied().max().unwrap_or(0))).collect();
-    let place = (loss.loss_at as usize - from) / each;
+    let offset = (loss.loss_at as usize - from) / each;
     let duration = |messages: usize| messages as u64 * message_interval_us / 1_000;
     let after = duration(shown.len()).saturating_sub(duration(loss.loss_at as usize - from));
-    let mark = format!("{}^ relay died; the graph ends {after} ms later", " ".repeat(place));
+    let mark = format!("{}^ relay died; the graph ends {after} ms later", " ".repeat(offset));
     vec![bars, mark]
 }
 
@@ -185,8 +185,8 @@ mod tests {
     #[test]
     fn chart_shows_stall_at_correct_position() {
         let mut round_trips = vec![1_000; 1_000];
-        for (place, slow) in round_trips[200..212].iter_mut().enumerate() {
-            *slow = 60_000 - place as u64 * 5_000;
+        for (offset, slow) in round_trips[200..212].iter_mut().enumerate() {
+            *slow = 60_000 - offset as u64 * 5_000;
         }
         let lines = chart(&death(round_trips));
         let bars: Vec<char> = lines[0].chars().collect();

@@ -352,8 +352,8 @@ pub(super) fn adopt(
     })?;
     if containers.anchor().is_some() {
         // List the node that runs the containers first, because the data is there.
-        let place = draft.spec.on.iter().position(|listed| *listed == node).unwrap_or_default();
-        draft.spec.on[..=place].rotate_right(1);
+        let index = draft.spec.on.iter().position(|listed| *listed == node).unwrap_or_default();
+        draft.spec.on[..=index].rotate_right(1);
     }
     let on = draft.spec.on.clone();
     if let Some(no_spare) = found.missing_spare(&page, &on, |_| true) {

@@ -38,8 +38,8 @@ fn under_headings(mut arguments: Vec<Arg>) -> Vec<Arg> {
     let mut sorted = Vec::new();
     for (heading, flags) in HEADINGS {
         for flag in flags {
-            let place = arguments.iter().position(|argument| argument.get_id() == *flag);
-            sorted.extend(place.map(|place| arguments.remove(place).help_heading(heading)));
+            let index = arguments.iter().position(|argument| argument.get_id() == *flag);
+            sorted.extend(index.map(|index| arguments.remove(index).help_heading(heading)));
         }
     }
     sorted.extend(arguments.into_iter().map(|argument| argument.help_heading(DEFAULT_HEADING)));

@@ -90,8 +90,8 @@ pub(super) fn remove(context: &Context, name: &Name, yes: bool, force: bool) -> 
     // List the owner first. A new workload starts from the files on its first node, which must not be an older copy.
     let owner =
         plan::data::status(&workload).and_then(|data| workload.spec.on.iter().position(|node| *node == data.owner));
-    if let Some(place) = owner {
-        workload.spec.on[..=place].rotate_right(1);
+    if let Some(index) = owner {
+        workload.spec.on[..=index].rotate_right(1);
     }
     let is_defined = workload.spec.containers.as_ref().is_some_and(|containers| containers.definition.is_some());
     let data: String = data::describe_leftovers(&workload).iter().flat_map(|line| ["\n", line]).collect();

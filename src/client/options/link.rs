@@ -285,8 +285,8 @@ pub fn changes(before: &Link, after: &Link) -> Vec<Change> {
         let mut gone = field.only_in(&before, &after);
         for added in field.only_in(&after, &before) {
             let new = added.text();
-            if let Some(place) = gone.iter().position(|old| is_replaced_by(field, old.text(), new)) {
-                let old = gone.remove(place);
+            if let Some(index) = gone.iter().position(|old| is_replaced_by(field, old.text(), new)) {
+                let old = gone.remove(index);
                 let effect = describe_effect(field, name, old.text(), new);
                 changes.push(Change { effect, undo: old });
             } else {

@@ -201,8 +201,8 @@ fn describe_difference(Difference { service, key, .. }: &Difference) -> String {
 fn missing_files_warning(made_from: &[String], files: &[PathBuf], differences: &[Difference]) -> Option<String> {
     let mut absent: Vec<&str> = made_from.iter().map(String::as_str).collect();
     for name in files.iter().filter_map(|file| file.file_name()) {
-        if let Some(place) = absent.iter().position(|known| name == *known) {
-            absent.remove(place);
+        if let Some(index) = absent.iter().position(|known| name == *known) {
+            absent.remove(index);
         }
     }
     let lost = differences.iter().filter(|difference| difference.change != KeyChange::Added);

@@ -34,9 +34,9 @@ pub(super) async fn play(track: &Track) {
 fn draw(frame: u64) -> Picture {
     let mut picture = Picture(vec![DARK; WIDTH * HEIGHT]);
     let bar = WIDTH / BARS.len();
-    for (place, colour) in BARS.into_iter().enumerate() {
-        picture.rectangle((place * bar, 0), (bar, 148), colour);
-        picture.rectangle((place * bar, 148), (bar, 14), 0x1e_1e_1e * (place as u32 + 1));
+    for (index, colour) in BARS.into_iter().enumerate() {
+        picture.rectangle((index * bar, 0), (bar, 148), colour);
+        picture.rectangle((index * bar, 148), (bar, 14), 0x1e_1e_1e * (index as u32 + 1));
     }
     let centre = (WIDTH / 2, 74);
     let second = frame / FRAMES_PER_SECOND;
@@ -71,10 +71,10 @@ impl Picture {
 
     fn text(&mut self, (left, top): (usize, usize), digits: &str) {
         const SCALE: usize = 3;
-        for (place, digit) in digits.bytes().enumerate() {
+        for (index, digit) in digits.bytes().enumerate() {
             for pixel in (0..15).filter(|pixel| GLYPHS[usize::from(digit - b'0')] >> (14 - pixel) & 1 == 1) {
                 self.rectangle(
-                    (left + (4 * place + pixel % 3) * SCALE, top + pixel / 3 * SCALE),
+                    (left + (4 * index + pixel % 3) * SCALE, top + pixel / 3 * SCALE),
                     (SCALE, SCALE),
                     LIGHT,
                 );

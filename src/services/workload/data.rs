@@ -383,7 +383,8 @@ impl SystemData {
     async fn open_stage_now(&self, request: DataRequest) -> Result<Stage, Error> {
         let scratch = self.scratches.take(&request.workload).await;
         let roots = request.roots.clone();
-        let paths: Vec<PathBuf> = layout::places(&roots)?.iter().map(|place| scratch.files().join(place)).collect();
+        let paths: Vec<PathBuf> =
+            layout::relative_paths(&roots)?.iter().map(|path| scratch.files().join(path)).collect();
         let above: Vec<PathBuf> = paths.iter().filter_map(|path| path.parent().map(Path::to_owned)).collect();
         let renewed = scratch.clone();
         let disks = self.disks(&request.workload, &roots).await;

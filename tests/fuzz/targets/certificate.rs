@@ -42,12 +42,12 @@ fn good() -> &'static ValidInput {
 pub fn run(data: &[u8]) {
     let good = good();
     let Some((which, data)) = data.split_first() else { return };
-    let place = usize::from(*which) % good.chain.len();
-    let near = edited(&good.chain[place], data);
+    let index = usize::from(*which) % good.chain.len();
+    let near = edited(&good.chain[index], data);
     for certificate in [data, &near] {
         let mut chain: Vec<&[u8]> = good.chain.iter().map(Vec::as_slice).collect();
-        chain[place] = certificate;
-        let known = good.chain[place] == certificate;
+        chain[index] = certificate;
+        let known = good.chain[index] == certificate;
         let verified = good.anchors.verify_chain(&chain, WALL);
         assert_eq!(
             verified.is_ok(),

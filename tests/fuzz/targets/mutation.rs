@@ -33,8 +33,8 @@ pub struct Repeating(pub u8);
 
 impl Entropy for Repeating {
     fn fill(&self, bytes: &mut [u8]) {
-        for (place, byte) in bytes.iter_mut().enumerate() {
-            *byte = (place as u8).wrapping_mul(31).wrapping_add(self.0);
+        for (index, byte) in bytes.iter_mut().enumerate() {
+            *byte = (index as u8).wrapping_mul(31).wrapping_add(self.0);
         }
     }
 }

@@ -33,7 +33,7 @@ while :; do sleep 0.1; done
 const FILL: &str = "for name in $(seq 10 29); do head -c 2000000 /dev/urandom >/srv/data/$name; done; sync -f /srv";
 
 /// More than the size of the data, so a vault of this size also contains part of the fetched restore point.
-const BEYOND_PRESENT_BYTES: u64 = 55_000_000;
+const LARGER_THAN_DATA_BYTES: u64 = 55_000_000;
 
 /// The externally visible states of the host's restore task.
 #[derive(Clone, Copy, Debug)]
@@ -111,7 +111,7 @@ impl Owner {
         let is_reached = || match step {
             Step::Opening => self.env.hosts.cli(0, "workload show app").json["data"]["status"]["restore"].is_object(),
             Step::Copying => self.vault_bytes() > 0,
-            Step::Fetching => self.vault_bytes() > BEYOND_PRESENT_BYTES,
+            Step::Fetching => self.vault_bytes() > LARGER_THAN_DATA_BYTES,
             Step::Verified => self.note("stopping").exists(),
             Step::Writing => self.first_bytes("10") != first,
             Step::EndOfWriting => self.first_bytes("29") != last,

@@ -183,7 +183,7 @@ impl PeerHandler {
             away: context.exclusion_for_links(relay, links.with(*peer)),
             shares: shares(context, relay),
             carries: established.values().any(|circuit| circuit.summary().relay == Some(relay)),
-            place: if is_in_use(relay) { 0 } else { ranking.place(relay) },
+            place: if is_in_use(relay) { 0 } else { ranking.rank_of(relay) },
             is_local: snapshot
                 .as_ref()
                 .and_then(|snapshot| snapshot.content.relays.get(&relay))

@@ -31,13 +31,13 @@ impl Ranking {
     }
 
     /// Returns a relay's position in the ranking, starting at 1, or 0 for every relay in a small pool.
-    pub(super) fn place(&self, relay: NodeId) -> usize {
-        self.order.iter().position(|known| *known == relay).map_or(0, |place| place + 1)
+    pub(super) fn rank_of(&self, relay: NodeId) -> usize {
+        self.order.iter().position(|known| *known == relay).map_or(0, |index| index + 1)
     }
 
     /// Whether a relay ranks so low that it may lose its channel to assigned or better relays.
     pub(super) fn excludes(&self, relay: NodeId) -> bool {
-        self.place(relay) > SPARE_CHANNELS
+        self.rank_of(relay) > SPARE_CHANNELS
     }
 
     fn next(&self, context: &RelaysContext, peer: NodeId) -> Option<Self> {

@@ -178,7 +178,7 @@ impl State {
             Keeper::Awaited(waiting) => {
                 let kind = discriminant(&order);
                 match waiting.iter().position(|known| discriminant(known) == kind) {
-                    Some(place) => waiting[place] = order,
+                    Some(index) => waiting[index] = order,
                     None => waiting.push(order),
                 }
             }

@@ -179,8 +179,8 @@ impl View<'_> {
         }
 
         let mut free = free_nodes(status, replicas);
-        if let Some(place) = free.ready.iter().position(|node| status.next.as_ref() == Some(node)) {
-            free.ready[..=place].rotate_right(1);
+        if let Some(index) = free.ready.iter().position(|node| status.next.as_ref() == Some(node)) {
+            free.ready[..=index].rotate_right(1);
         }
         // If the leader's first choice lacks capacity, it must be ranking by something else, such as failure domains.
         let first = status.candidates.iter().find(|candidate| free.ready.first() == Some(&candidate.node));

@@ -109,10 +109,10 @@ impl Agreed {
 
 impl Judge {
     pub(super) fn ballots(&self, turn: Turn, numbers: &VoteIndex<'_>) -> Vec<Ballot> {
-        let place = |node: &NodeId| numbers.nodes.binary_search(node).ok();
+        let index_of = |node: &NodeId| numbers.nodes.binary_search(node).ok();
         // A service that is known to be down gives no information about the network path to its host.
         let host = |(name, record): &(&Name, &ServerRecord)| {
-            place(&record.spec.node?).filter(|_| self.is_healthy(name, record) != Some(false))
+            index_of(&record.spec.node?).filter(|_| self.is_healthy(name, record) != Some(false))
         };
         let host_of: Vec<Option<usize>> = numbers.servers.iter().map(host).collect();
         let ballot = |(number, node): (usize, &NodeId)| {
@@ -135,7 +135,7 @@ impl Judge {
             }
             Ballot {
                 hosts,
-                sessions: memory.into_iter().flat_map(|memory| &memory.sessions).filter_map(place).collect_set(),
+                sessions: memory.into_iter().flat_map(|memory| &memory.sessions).filter_map(index_of).collect_set(),
                 domain: numbers.memberships[number].group,
                 links_domains: numbers.memberships[number].is_link,
                 zone: numbers.domains[number].zone.as_ref().and_then(|zone| numbers.zone(zone)),
@@ -152,10 +152,10 @@ impl Judge {
         let subject = |(number, (name, record)): (usize, &(&Name, &ServerRecord))| {
             let own = record.spec.node.map(|node| self.probers.get(&node));
             let verdict = record.verdict.as_ref();
-            let place = numbers.nodes.len() + number;
+            let index = numbers.nodes.len() + number;
             Subject {
-                related: numbers.memberships[place].related.clone(),
-                zone: numbers.domains[place].zone.as_ref().and_then(|zone| numbers.zone(zone)),
+                related: numbers.memberships[index].related.clone(),
+                zone: numbers.domains[index].zone.as_ref().and_then(|zone| numbers.zone(zone)),
                 is_checker: record.spec.checker,
                 is_healthy: self.is_healthy(name, record),
                 // A node that has not reported in this term has been silent since the term started.

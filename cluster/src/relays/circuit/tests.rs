@@ -722,16 +722,16 @@ fn an_old_acknowledgement_does_not_revive_a_lost_relay() {
 // With an even number of relays, each relay's probes have either only even or only odd sequence numbers.
 #[test]
 fn detects_a_low_mtu_on_either_of_two_relays() {
-    for (place, relay) in [(0, 7), (1, 8)] {
+    for (index, relay) in [(0, 7), (1, 8)] {
         let mut simulation = Simulation::new(&[(7, 1), (8, 1)]);
         simulation.relay(relay).bytes = PATH_PROBE_SMALL_BYTES;
         simulation.run(Duration::from_secs(30));
-        let channel = &simulation.ends[A].circuit.channels(simulation.now)[place];
+        let channel = &simulation.ends[A].circuit.channels(simulation.now)[index];
         assert!(channel.too_small && channel.candidate, "{channel:?}");
         simulation.relay(relay).bytes = CIRCUIT_PACKET_BYTES;
         simulation.talk(A, ms(500));
         simulation.run(Duration::from_secs(5));
-        assert!(!simulation.ends[A].circuit.channels(simulation.now)[place].too_small, "{relay} was repaired");
+        assert!(!simulation.ends[A].circuit.channels(simulation.now)[index].too_small, "{relay} was repaired");
     }
 }
 

@@ -105,7 +105,7 @@ fn first_unrefused<'a>(order: &'a [NodeId], channels: &BTreeMap<NodeId, Channel>
     let is_skipped =
         |relay: &NodeId| channels.get(relay).is_some_and(|channel| channel.refusals >= CHANNEL_REFUSALS_TO_SKIP);
     let last = order.iter().enumerate().filter(|(_, relay)| !is_skipped(relay)).nth(count.saturating_sub(1));
-    last.map_or(order, |(place, _)| &order[..=place])
+    last.map_or(order, |(index, _)| &order[..=index])
 }
 
 #[cfg(test)]

@@ -135,7 +135,7 @@ fn multi_chunk_snapshot_replaces_the_previous_snapshot() {
     let databases = Databases::open(&disk, WriteMode::Inline).unwrap();
     assert_eq!(databases.state.snapshot().unwrap(), None);
     for len in [5 << 20, 0, limits::STORE_CHUNK_BYTES, limits::STORE_CHUNK_BYTES + 1] {
-        let data: Vec<u8> = (0..len).map(|place| (place % 251) as u8).collect();
+        let data: Vec<u8> = (0..len).map(|position| (position % 251) as u8).collect();
         databases.state.save_snapshot(vec![1, len as u8], data.clone()).unwrap();
         assert_eq!(databases.state.snapshot().unwrap(), Some((vec![1, len as u8], data)));
     }

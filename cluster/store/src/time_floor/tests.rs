@@ -23,10 +23,10 @@ fn run(events: &[Event]) {
     let mut floor = TimeFloor::load(&node).unwrap();
     let moment = |seconds| MonotonicTime::ZERO.saturating_add(Duration::from_secs(seconds));
     let wall = |seconds: u64| WallTime(seconds * 1_000);
-    for (place, event) in events.iter().enumerate() {
+    for (index, event) in events.iter().enumerate() {
         match *event {
             Believe(boot, now, shown, expected) => {
-                assert_eq!(floor.trusted_wall_time(boot, moment(now), wall(shown)), wall(expected), "event {place}");
+                assert_eq!(floor.trusted_wall_time(boot, moment(now), wall(shown)), wall(expected), "event {index}");
             }
             Issued(time) => floor.accept_issue_time(wall(time)),
             Confirm(now, time) => floor.confirm(moment(now), wall(time)),

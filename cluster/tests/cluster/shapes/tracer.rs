@@ -75,7 +75,7 @@ impl Tracer {
     }
 
     /// The index of an enum in `explored`.
-    fn place_of(&mut self, key: &'static str) -> usize {
+    fn position_of(&mut self, key: &'static str) -> usize {
         self.explored.iter().position(|(known, _)| *known == key).unwrap_or_else(|| {
             self.explored.push((key, 0));
             self.explored.len() - 1
@@ -200,25 +200,25 @@ impl<'de> Deserializer<'de> for &mut Tracer {
         variants: &'static [&'static str],
         visitor: V,
     ) -> Result<V::Value, Error> {
-        let place = self.place_of(type_name::<V::Value>());
+        let position = self.position_of(type_name::<V::Value>());
         let unfinished = self.unfinished;
         let written: Vec<usize> =
-            (0..variants.len()).filter(|index| !self.unwritten.contains(&(place, *index))).collect();
+            (0..variants.len()).filter(|index| !self.unwritten.contains(&(position, *index))).collect();
         let last = *written.last().ok_or_else(|| Error::custom(NO_VALUE))?;
-        let number = written.into_iter().find(|index| *index >= self.explored[place].1).unwrap_or(last);
+        let number = written.into_iter().find(|index| *index >= self.explored[position].1).unwrap_or(last);
         let outer = self.open(name);
         let value = match visitor.visit_enum(Variant { tracer: &mut *self, number }) {
             Err(error) if error.to_string() == NO_VALUE => {
-                self.unwritten.push((place, number));
+                self.unwritten.push((position, number));
                 return Err(Error::custom(READ_AGAIN));
             }
             read => read?,
         };
         self.close(&format!("{name}::{} {number}", variants[number]), outer);
         if self.unfinished == unfinished {
-            self.explored[place].1 = number + 1;
+            self.explored[position].1 = number + 1;
         }
-        self.unfinished += usize::from(self.explored[place].1 <= last);
+        self.unfinished += usize::from(self.explored[position].1 <= last);
         Ok(value)
     }
 }

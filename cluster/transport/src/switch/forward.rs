@@ -156,9 +156,9 @@ impl Batcher {
         let stride = meta.stride.min(data.len()).max(1);
         let max = (UDP_PAYLOAD_BYTES_MAX / stride).min(socket.send_segments_max()).max(1) * stride;
         for piece in data.chunks(max) {
-            let place = self.open.iter().position(|assembly| assembly.destination == destination);
-            let fits = place.is_some_and(|place| {
-                let assembly = &self.open[place];
+            let index = self.open.iter().position(|assembly| assembly.destination == destination);
+            let fits = index.is_some_and(|index| {
+                let assembly = &self.open[index];
                 // Only the last packet of a send may be shorter than the others, so a short packet ends the batch.
                 let same = assembly.stride == stride || (piece.len() < assembly.stride && piece.len() == stride);
                 let segments = assembly.data.len() / assembly.stride + piece.len().div_ceil(stride);
@@ -167,10 +167,10 @@ impl Batcher {
                     && segments <= socket.send_segments_max()
                     && bytes <= UDP_PAYLOAD_BYTES_MAX
             });
-            if let Some(place) = place
+            if let Some(index) = index
                 && !fits
             {
-                let assembly = self.open.remove(place);
+                let assembly = self.open.remove(index);
                 self.flush(socket, shared, assembly);
             }
             // A piece that nearly fills a send is sent straight from the receive buffer.
@@ -178,11 +178,11 @@ impl Batcher {
                 send(socket, shared, destination, meta.ecn, stride, piece);
                 continue;
             }
-            let place = place.filter(|_| fits).unwrap_or_else(|| self.begin(socket, shared, destination, meta, stride));
-            let assembly = &mut self.open[place];
+            let index = index.filter(|_| fits).unwrap_or_else(|| self.begin(socket, shared, destination, meta, stride));
+            let assembly = &mut self.open[index];
             assembly.data.extend_from_slice(piece);
             if !piece.len().is_multiple_of(assembly.stride) {
-                let assembly = self.open.remove(place);
+                let assembly = self.open.remove(index);
                 self.flush(socket, shared, assembly);
             }
         }

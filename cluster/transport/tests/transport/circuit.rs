@@ -41,8 +41,8 @@ async fn transfer_of_8_mib_survives_two_relay_failures() {
         let relay = world.relay(circuit.id);
         assert!(!killed.iter().any(|(dead, _)| *dead == relay));
         killed.push((relay, Instant::now()));
-        let place = world.place(relay);
-        world.kill_relay(place);
+        let relay_index = world.index_of(relay);
+        world.kill_relay(relay_index);
     }
     let arrivals = flow.await.unwrap();
     assert_eq!(arrivals.total, 8 * MIB);
@@ -66,8 +66,8 @@ async fn failover_stall_is_under_200_ms_with_20_ms_round_trip() {
     let flow = transfer(&circuit, 1, 4 * MIB, 16 << 10);
     pause(300).await;
     let killed = Instant::now();
-    let place = world.place(world.relay(circuit.id));
-    world.kill_relay(place);
+    let relay_index = world.index_of(world.relay(circuit.id));
+    world.kill_relay(relay_index);
     let arrivals = flow.await.unwrap();
     assert_eq!(arrivals.total, 4 * MIB);
     assert!(arrivals.stall(killed) < Duration::from_millis(200), "{:?}", arrivals.stall(killed));
@@ -90,8 +90,8 @@ async fn move_stall_stays_short_with_bidirectional_traffic() {
                 let to = if relay == NodeId(11) { NodeId(12) } else { NodeId(11) };
                 world.nodes[0].socket.move_to(world.key(0, circuit.id), to, MoveReason::Assigned).unwrap();
             } else {
-                let place = world.place(relay);
-                world.kill_relay(place);
+                let relay_index = world.index_of(relay);
+                world.kill_relay(relay_index);
             }
             for flow in flows {
                 let arrivals = flow.await.unwrap();
@@ -138,8 +138,8 @@ async fn failover_stall_stays_short_with_small_messages() {
         pause(1_500).await;
         let (longest, ()) = tokio::join!(ping_pong(&circuit, Duration::from_secs(1)), async {
             pause(500).await;
-            let place = world.place(world.relay(circuit.id));
-            world.kill_relay(place);
+            let relay_index = world.index_of(world.relay(circuit.id));
+            world.kill_relay(relay_index);
         });
         assert!(longest < Duration::from_millis(120), "{delay_us} us: {longest:?}");
     }
@@ -171,7 +171,7 @@ async fn circuit_moves_away_from_one_way_black_hole() {
             pause(1_500).await;
             let flow = transfer(&circuit, from, 4 * MIB, 16 << 10);
             pause(200).await;
-            let relay = world.relays[world.place(world.relay(circuit.id))].address;
+            let relay = world.relays[world.index_of(world.relay(circuit.id))].address;
             let node = world.nodes[hole % 2].address;
             let (source, destination) = if hole < 2 { (node, relay) } else { (relay, node) };
             world.fabric.change(source, destination, |direction| direction.dead = true);
@@ -181,8 +181,8 @@ async fn circuit_moves_away_from_one_way_black_hole() {
             let stall = arrivals.stall(cut);
             assert!(stall < Duration::from_millis(150), "hole {hole}, from {from}: {stall:?}");
             pause(2_000).await;
-            let place = world.place(world.relay(circuit.id));
-            assert_ne!(world.relays[place].address, relay, "hole {hole}, from {from}");
+            let relay_index = world.index_of(world.relay(circuit.id));
+            assert_ne!(world.relays[relay_index].address, relay, "hole {hole}, from {from}");
         }
     }
 }
@@ -216,8 +216,8 @@ async fn relay_failure_with_full_windows_loses_no_data() {
             }));
         }
         pause(500 + round).await;
-        let place = world.place(world.relay(circuit.id));
-        world.kill_relay(place);
+        let relay_index = world.index_of(world.relay(circuit.id));
+        world.kill_relay(relay_index);
         pause(round * 20).await;
         go.send(()).unwrap();
         for task in tasks {
@@ -330,9 +330,9 @@ async fn idle_circuits_stay_open_and_leave_dead_relays() {
     let mut world = World::new(2, Duration::from_millis(1));
     let circuit = world.connect(5).await;
     pause(600_000).await;
-    let place = world.place(world.relay(circuit.id));
-    assert_eq!(place, 0);
-    world.kill_relay(place);
+    let relay_index = world.index_of(world.relay(circuit.id));
+    assert_eq!(relay_index, 0);
+    world.kill_relay(relay_index);
     // These nodes have no sessions, which would detect the failure sooner, so the next keepalive detects it.
     pause(11_000).await;
     assert_eq!(world.relay(circuit.id), NodeId(12));
@@ -401,8 +401,8 @@ async fn relay_cannot_forge_the_peers_probe_responses() {
     pause(1_500).await;
     // The path to the peer is dead, and the relay answers the probes itself.
     let relay = world.relays[1].id;
-    let place = 1;
-    world.fabric.change(world.relays[place].address, world.nodes[1].address, |direction| direction.dead = true);
+    let relay_index = 1;
+    world.fabric.change(world.relays[relay_index].address, world.nodes[1].address, |direction| direction.dead = true);
     let channel = world.specs.iter().find(|(end, spec)| *end == 0 && spec.relay == relay).unwrap().1.clone();
     let fabric = world.fabric.clone();
     let node = world.nodes[0].address;

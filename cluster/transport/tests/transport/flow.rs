@@ -44,8 +44,8 @@ async fn world() -> (World, TestCircuit) {
 }
 
 fn kill_relay_in_use(world: &mut World, circuit: &TestCircuit) {
-    let place = world.place(world.relay(circuit.id));
-    world.kill_relay(place);
+    let relay_index = world.index_of(world.relay(circuit.id));
+    world.kill_relay(relay_index);
 }
 
 #[tokio::test(start_paused = true)]

@@ -341,8 +341,8 @@ impl World {
         world
     }
 
-    pub fn start_relay(&mut self, place: usize) {
-        let relay = &mut self.relays[place];
+    pub fn start_relay(&mut self, relay_index: usize) {
+        let relay = &mut self.relays[relay_index];
         let port: Arc<dyn Clock> = self.clock.clone();
         let (switch, _) = Switch::start(self.fabric.bind(relay.address), port);
         for node in &self.nodes {
@@ -353,12 +353,12 @@ impl World {
     }
 
     /// Kills the relay as SIGKILL would, which loses its forwarding table.
-    pub fn kill_relay(&mut self, place: usize) {
-        self.fabric.kill(self.relays[place].address);
-        self.relays[place].switch = None;
+    pub fn kill_relay(&mut self, relay_index: usize) {
+        self.fabric.kill(self.relays[relay_index].address);
+        self.relays[relay_index].switch = None;
     }
 
-    pub fn place(&self, relay: NodeId) -> usize {
+    pub fn index_of(&self, relay: NodeId) -> usize {
         self.relays.iter().position(|candidate| candidate.id == relay).unwrap()
     }
 
@@ -378,11 +378,11 @@ impl World {
     }
 
     /// Opens a circuit's channel at the relay and at both nodes.
-    pub fn open_channel(&mut self, id: CircuitId, place: usize) {
+    pub fn open_channel(&mut self, id: CircuitId, relay_index: usize) {
         let token = |number: u64| number.wrapping_mul(0x9E37_79B9_7F4A_7C15);
         let first = self.next_token;
         self.next_token += 4;
-        let relay = &self.relays[place];
+        let relay = &self.relays[relay_index];
         let session = |end: usize| SwitchSession(self.nodes[end].id.0);
         for end in [0_usize, 1] {
             let channel = OpenChannel {
@@ -413,8 +413,8 @@ impl World {
                 CircuitSpec { key: self.key(end, id), me: self.nodes[end].id, packet_bytes: CIRCUIT_PACKET_BYTES };
             addresses.push(self.nodes[end].socket.circuit_add(spec).unwrap());
         }
-        for place in 0..self.relays.len() {
-            self.open_channel(id, place);
+        for relay_index in 0..self.relays.len() {
+            self.open_channel(id, relay_index);
         }
         self.handshake(id, addresses[0]).await
     }
@@ -446,7 +446,7 @@ impl World {
 
 /// Returns bytes whose values depend on their position.
 pub fn pattern(start: usize, length: usize) -> Vec<u8> {
-    (start..start + length).map(|place| (place ^ (place >> 8) ^ (place >> 16).wrapping_mul(31)) as u8).collect()
+    (start..start + length).map(|offset| (offset ^ (offset >> 8) ^ (offset >> 16).wrapping_mul(31)) as u8).collect()
 }
 
 /// Records when bytes arrived and whether they were correct.

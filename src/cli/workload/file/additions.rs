@@ -46,7 +46,7 @@ pub(in crate::cli) struct Additions<'a> {
 
 struct Addition {
     /// The caller's index for this workload.
-    place: usize,
+    index: usize,
     /// The number of workloads added before this one.
     number: usize,
     draft: Draft,
@@ -78,11 +78,11 @@ impl<'a> Additions<'a> {
     }
 
     /// Submits a new workload, and returns once the cluster has accepted it.
-    pub(in crate::cli) fn add(&mut self, place: usize, prepared: Prepared, yes: bool) -> Result<(), Failure> {
+    pub(in crate::cli) fn add(&mut self, index: usize, prepared: Prepared, yes: bool) -> Result<(), Failure> {
         let (draft, _) = prepared.create_prerequisites(self.context, yes)?;
         let workload = read(&self.context.change(Wanted::Workload(&draft))?)?;
         let wait = Wait::new(None, Goal::Added);
-        self.pending.push(Addition { place, number: self.count, draft, workload, wait, deadline: None });
+        self.pending.push(Addition { index, number: self.count, draft, workload, wait, deadline: None });
         self.count += 1;
         Ok(())
     }
@@ -107,8 +107,8 @@ impl<'a> Additions<'a> {
             };
             match polled {
                 Ok(None) => self.pending.push(addition),
-                Ok(Some(waited)) => ended.push((addition.place, build_result(self.context, addition.draft, waited))),
-                Err(failure) => ended.push((addition.place, Err(failure))),
+                Ok(Some(waited)) => ended.push((addition.index, build_result(self.context, addition.draft, waited))),
+                Err(failure) => ended.push((addition.index, Err(failure))),
             }
         }
         ended

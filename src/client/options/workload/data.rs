@@ -161,8 +161,8 @@ fn directory(text: &str) -> Result<String, String> {
 fn remove_directory(spec: &mut WorkloadSpec, text: &str) -> Result<(), String> {
     let directory = directory(text)?;
     let all = &mut spec.data.directories;
-    let place = all.iter().position(|other| *other == directory);
-    all.remove(place.ok_or_else(|| format!("has no data directory {directory}"))?);
+    let index = all.iter().position(|other| *other == directory);
+    all.remove(index.ok_or_else(|| format!("has no data directory {directory}"))?);
     Ok(())
 }
 

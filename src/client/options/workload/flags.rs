@@ -104,7 +104,7 @@ impl Flags {
         for removal in removals().filter(|removal| removal.flag == secrets::REMOVAL) {
             let names = self.0.values(removal.flag);
             // Skip duplicates, because an undo command lists a secret once for each of its files and variables.
-            for (_, secret) in names.iter().enumerate().filter(|(place, secret)| !names[..*place].contains(secret)) {
+            for (_, secret) in names.iter().enumerate().filter(|(index, secret)| !names[..*index].contains(secret)) {
                 (removal.remove)(spec, secret).map_err(absent)?;
             }
         }

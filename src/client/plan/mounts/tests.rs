@@ -75,9 +75,9 @@ fn new_workload_derives_mount_sources_from_its_name() {
         "/h/a-b of web data shop_web.h-a_2db",
     ];
     assert_eq!(shown(&found), expected);
-    let place = |target: &str| found.new.iter().position(|new| new.wanted.mount.target == target).unwrap();
-    assert!(place("/b") < place("/a"), "a parent directory must be filled first");
-    assert_eq!(found.new[place("/f")].wanted.creation, None, "a directory must not replace a socket");
+    let index_of = |target: &str| found.new.iter().position(|new| new.wanted.mount.target == target).unwrap();
+    assert!(index_of("/b") < index_of("/a"), "a parent directory must be filled first");
+    assert_eq!(found.new[index_of("/f")].wanted.creation, None, "a directory must not replace a socket");
 }
 
 #[test]

@@ -189,7 +189,7 @@ impl Writers {
 
     fn remove(&self, waker: &Waker) {
         let mut waiting = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        let removed = waiting.iter().position(|known| known.will_wake(waker)).map(|place| waiting.swap_remove(place));
+        let removed = waiting.iter().position(|known| known.will_wake(waker)).map(|index| waiting.swap_remove(index));
         drop(waiting);
         drop(removed);
     }

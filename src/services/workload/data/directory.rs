@@ -121,7 +121,7 @@ impl SystemData {
         self.require_host()?;
         let DataRequest { workload, roots, program, .. } = request;
         let user = self.user_for(&program).await?;
-        let places = layout::places(&roots)?;
+        let relative_paths = layout::relative_paths(&roots)?;
         let mut data = Vec::new();
         for root in &roots {
             // Ignore errors, because a broken engine or data disk may be the reason for this restore.
@@ -135,7 +135,7 @@ impl SystemData {
         disks.paths.extend(data.iter().map(|found| found.path.clone()));
         let prepare_directory = move || -> Result<(PathBuf, Vec<PathBuf>), Error> {
             let top = check_restore_target(&directory, &node, &data)?;
-            let paths: Vec<PathBuf> = places.iter().map(|place| top.join(place)).collect();
+            let paths: Vec<PathBuf> = relative_paths.iter().map(|path| top.join(path)).collect();
             let prepared = match &rights {
                 Some(user) => user.act(|| prepare(&top, &paths)),
                 None => prepare(&top, &paths),

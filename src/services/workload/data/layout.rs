@@ -20,7 +20,7 @@ pub(super) fn below(path: &str) -> Option<PathBuf> {
 ///
 /// A workload's roots are never nested, so only the `volumes` directory can collide with a path. In that case it gets
 /// another name.
-pub(super) fn places(roots: &[DataRoot]) -> Result<Vec<PathBuf>, Error> {
+pub(super) fn relative_paths(roots: &[DataRoot]) -> Result<Vec<PathBuf>, Error> {
     let is_taken = |name: &str| {
         let top = Path::new("/").join(name);
         roots.iter().any(|root| matches!(root, DataRoot::Path(path) if Path::new(path).starts_with(&top)))
@@ -29,17 +29,17 @@ pub(super) fn places(roots: &[DataRoot]) -> Result<Vec<PathBuf>, Error> {
     while is_taken(&volumes) {
         volumes.push('_');
     }
-    let place = |root: &DataRoot| {
-        let place = match root {
+    let relative_path = |root: &DataRoot| {
+        let relative = match root {
             DataRoot::Volume(name) if name.is_empty() || name.contains('/') => None,
             DataRoot::Volume(name) => below(name).map(|name| Path::new(&volumes).join(name)),
             DataRoot::Path(path) => below(path),
         };
-        place.ok_or_else(|| {
+        relative.ok_or_else(|| {
             Error::Unsound(format!("{root} cannot be stored under a directory. Use a path without \"..\""))
         })
     };
-    roots.iter().map(place).collect()
+    roots.iter().map(relative_path).collect()
 }
 
 #[cfg(test)]
@@ -54,7 +54,10 @@ mod tests {
             ("/volumes/db", ["volumes_/db", "volumes/db"]),
             ("/volumes-old", ["volumes/db", "volumes-old"]),
         ] {
-            assert_eq!(places(&[volume.clone(), DataRoot::of_path(path)]).unwrap(), expected.map(PathBuf::from));
+            assert_eq!(
+                relative_paths(&[volume.clone(), DataRoot::of_path(path)]).unwrap(),
+                expected.map(PathBuf::from)
+            );
         }
     }
 
@@ -64,7 +67,7 @@ mod tests {
             assert_eq!(below(path), None, "{path}");
         }
         for name in ["", "..", "a/b"] {
-            assert!(places(&[DataRoot::Volume(name.to_owned())]).is_err(), "{name}");
+            assert!(relative_paths(&[DataRoot::Volume(name.to_owned())]).is_err(), "{name}");
         }
     }
 }

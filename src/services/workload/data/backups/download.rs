@@ -82,9 +82,10 @@ fn find_all_roots(top: &Path) -> Result<(Vec<DataRoot>, Vec<PathBuf>), BackupErr
     }
     let roots = manifest.roots();
     // Reject nested roots. The outer root could contain a symbolic link that redirects the writes to the inner root.
-    let mut places = layout::places(&roots).map_err(|_| damaged("lists a volume or directory with an invalid name"))?;
-    places.stable_sort_by_key(PathBuf::clone);
-    if roots.len() > ROOTS_MAX || places.windows(2).any(|pair| pair[1].starts_with(&pair[0])) {
+    let mut relative_paths =
+        layout::relative_paths(&roots).map_err(|_| damaged("lists a volume or directory with an invalid name"))?;
+    relative_paths.stable_sort_by_key(PathBuf::clone);
+    if roots.len() > ROOTS_MAX || relative_paths.windows(2).any(|pair| pair[1].starts_with(&pair[0])) {
         return Err(damaged("lists volumes or directories that Postroad could not have written"));
     }
     let paths = paths_of(top, &manifest, &roots, top)?;

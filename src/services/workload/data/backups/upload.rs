@@ -106,7 +106,7 @@ impl SystemData {
         let originals: Vec<PathBuf> = all.iter().map(|found| found.path.clone()).collect();
         let has_only_images = data.roots.is_empty();
         let paths = if content.is_staged || has_only_images {
-            layout::places(&data.roots)
+            layout::relative_paths(&data.roots)
         } else {
             self.paths_in_place(data, all).await
         };

@@ -155,8 +155,8 @@ impl Contents {
                 return Some(*blob);
             }
             // A layer that the image uses twice is stored only once, so look for its size under each of its paths.
-            let mut places = (0..digests.len()).filter(|place| digests[*place] == *named);
-            let size = *places.find_map(|place| self.unhashed.get(path(place)?))?;
+            let mut indexes = (0..digests.len()).filter(|digest_index| digests[*digest_index] == *named);
+            let size = *indexes.find_map(|digest_index| self.unhashed.get(path(digest_index)?))?;
             Some(Blob { digest, size, is_zstd: false })
         };
         let layers = digests.iter().enumerate().map(layer).collect::<Option<_>>()?;

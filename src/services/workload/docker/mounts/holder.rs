@@ -64,7 +64,7 @@ impl Holders<'_> {
         }
         let name = self.name(&volumes);
         let mut others = self.list().await?;
-        let mut current = others.iter().position(|holder| holder.name == name).map(|place| others.remove(place));
+        let mut current = others.iter().position(|holder| holder.name == name).map(|index| others.remove(index));
         // Docker cannot start a container whose removal failed partway.
         if let Some(dead) = current.take_if(|holder| holder.state == "dead") {
             self.remove(&dead).await?;
