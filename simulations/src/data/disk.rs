@@ -123,7 +123,7 @@ impl Inode {
         let Details { mode, user, group, modified, changed, .. } = self.body.details;
         let stamp = Stamp { inode: self.number, size: self.body.content.size, modified, changed };
         let links = self.links + u32::from(self.kind == Kind::Directory);
-        About { kind: self.kind, stamp, birth_time: self.birth_time, mode, user, group, links }
+        About { kind: self.kind, stamp, born: self.birth_time, mode, user, group, links }
     }
 
     /// Simulates `fdatasync`, which does not sync timestamps.
