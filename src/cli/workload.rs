@@ -243,7 +243,7 @@ enum Verb {
         /// The workload's name
         workload: Name,
     },
-    /// Retry a failed failback now, or a node on which a replica failed to start
+    /// Retry a failed failback now, or allow a replica back on a node where it failed to start
     #[command(after_help = "Example: postroad workload retry api\n\n\
                             By default, a workload fails back at most twice an hour, and avoids a node for an hour \
                             after failing to start there. This command lifts those limits. The --failback delay \

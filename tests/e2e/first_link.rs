@@ -261,7 +261,7 @@ fn tutorial_creates_connection_that_survives_relay_loss() {
     let mut reader = Reader { hosts: (0..NAMES.len()).map(boot).collect(), open: Vec::new(), printed: String::new() };
 
     let installing = page("installing.md");
-    let by_hand = installing.split("\n## ").find(|section| section.starts_with("Set up a cluster by hand")).unwrap();
+    let by_hand = installing.split("\n## ").find(|section| section.starts_with("Set up a cluster manually")).unwrap();
     for step in steps(by_hand).iter().chain(&steps(&page("first-link.md"))) {
         for host in &step.hosts {
             reader.follow(step, *host);

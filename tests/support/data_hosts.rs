@@ -39,7 +39,7 @@ impl DataHosts {
         Some(this)
     }
 
-    /// Boots the hosts without starting nodes, so that a test can prepare them before it calls `bed.start_fleet`.
+    /// Boots the hosts without starting nodes, so that a test can prepare them before it calls `env.start_fleet`.
     pub fn without_nodes(count: usize) -> Option<Self> {
         let at_boot = Some("mkdir -p srv; mount --bind srv /srv");
         let setup = Setup { product: Product::None, at_boot, ..Setup::default() };

@@ -11,7 +11,7 @@
 //! | [`acme::AcmeSite`] | Real nodes that order certificates from an ACME CA |
 //! | [`narrow::NarrowFleet`] | Real nodes behind a router with a small MTU |
 //! | [`tour::Tour`] | Real nodes that use a little of every feature, for the contract tests |
-//! | [`engines::EngineBed`] | Real nodes, each on a host that has a container engine and can be powered off |
+//! | [`engines::EngineEnv`] | Real nodes, each on a host that has a container engine and can be powered off |
 //! | [`data_hosts::DataHosts`] | The same hosts without engines, each with its own `/srv` |
 //! | [`demo::DemoFleet`] | The cluster that `postroad demo` runs |
 //! | [`systemd::Systemd`] | One host with a real systemd |

@@ -40,7 +40,7 @@ pub(crate) fn prepare(entropy: &Arc<dyn Entropy>) {
 }
 
 fn from_entropy() -> StdRng {
-    let entropy = ENTROPY.get().expect("every start prepares the entropy before the library runs");
+    let entropy = ENTROPY.get().expect("the entropy source is set before openraft starts");
     let mut seed = [0; 32];
     entropy.fill(&mut seed);
     StdRng::from_seed(seed)

@@ -1,4 +1,4 @@
-//! Withholds the alerts for a drained node that is offline, because the operator has announced that.
+//! Suppresses the alerts for a drained node that is offline, because the drain means that the downtime is planned.
 
 use core::time::Duration;
 use std::collections::BTreeMap;
@@ -16,8 +16,8 @@ use crate::id::Name;
 /// provider's maintenance, but a host that does not boot is still reported.
 pub const MAINTENANCE_MAX: Duration = Duration::from_mins(30);
 
-/// Removes the problems that report a node in maintenance, and the loss of redundancy that began with them. Anything
-/// that affects clients is kept.
+/// Removes the problems that report a drained node as unreachable, and any loss of redundancy that its downtime caused.
+/// Anything that affects clients is kept.
 pub fn withhold<'a>(
     problems: &mut Vec<Problem>,
     causes: &Causes,

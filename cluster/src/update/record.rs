@@ -229,7 +229,7 @@ pub struct Step {
     pub is_changed: bool,
     /// The log entry that started the drain of the node's relay.
     pub drain: Option<Version>,
-    /// The reason for the phase, or what the replacement has interrupted.
+    /// Why the node is in this phase, or what was interrupted when its binary was replaced.
     pub note: String,
 }
 

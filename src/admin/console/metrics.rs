@@ -63,7 +63,7 @@ pub fn text(
     for word in severity {
         family.value(&[("severity", word)], u8::from(word == stats.severity.as_str()));
     }
-    text.family("postroad_build_info", "gauge", "The release of this node, in the label version. Always 1.")
+    text.family("postroad_build_info", "gauge", "This node's release, in the `version` label. Always 1.")
         .value(&[("version", &stats.version)], 1);
     text.gauge("postroad_format_level", "The cluster's format level, as last seen by this node.", stats.level.0);
     let help = "Worker processes that exited without a handover since the node's service started.";
@@ -270,7 +270,7 @@ fn servers(text: &mut Text, known: &Servers<'_>) {
             family.value(&[("server", server.as_str()), ("outcome", outcome)], count);
         }
     }
-    let help = "How long each step of this node's successful probes of a server took.";
+    let help = "The duration of each step in this node's successful probes, by server and step.";
     let mut family = text.family("postroad_knock_seconds", "histogram", help);
     for (server, probes) in probed() {
         for (step, took) in &probes.steps {

@@ -47,8 +47,8 @@ const FIELDS: [&str; 5] = ["{name}", "{address}", "{host}", "{port}", "{marked}"
 /// `watch`
 #[derive(Debug, Args)]
 #[command(after_help = "Example: postroad health route watch web --file /etc/nginx/web.servers\n\n\
-                        For nginx, add --template 'server {address};' --exec 'systemctl reload nginx' and include \
-                        the file in an upstream block.\n\n\
+                        For nginx, include the file in an upstream block, and add these flags:\n\n  \
+                        --template 'server {address};' --exec 'systemctl reload nginx'\n\n\
                         The command runs until you stop it, and prints a line for each change. While the node is \
                         unreachable, the last list stays in place. The list is never empty: if all servers in a \
                         route are unhealthy, it contains the healthiest ones.\n\n\
@@ -64,7 +64,8 @@ pub(super) struct Watch {
     /// Run this command with sh -c after each change, after the file is written
     #[arg(long, value_name = "COMMAND")]
     exec: Option<String>,
-    /// The template for each server's line, with {name}, {address}, {host}, {port} and {marked} (true or false)
+    /// The template for each server's line. Placeholders: {name}, {address}, {host}, {port} and {marked} (true if other
+    /// servers are preferred, otherwise false)
     #[arg(long, value_name = "TEXT", default_value = "{address}", value_parser = template)]
     template: String,
     /// Write the file and run the command once, then exit

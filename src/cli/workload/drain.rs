@@ -93,8 +93,10 @@ pub(in crate::cli) fn start(context: &Context, node: &str) -> Result<Output, Fai
         moved.push(output.data);
         warnings.extend(output.warnings);
     }
-    let output =
-        Output::new(json!({ "node": node, "moved": moved }), format!("{node} is drained of workloads\n{undo}"));
+    let output = Output::new(
+        json!({ "node": node, "moved": moved }),
+        format!("{node} is drained and runs no workloads\n{undo}"),
+    );
     let exit = if has_left_dns { None } else { Some(Kind::TimedOut) };
     Ok(Output { exit, ..output }.warn(warnings))
 }

@@ -128,8 +128,8 @@ pub const FIELDS: [Field<ServerSpec>; 15] = [
         "checker",
         "",
         Kind::Switch,
-        "Make the server's node a checker; it probes from your customers' point of view, so a server that it cannot \
-         reach counts as blocked",
+        "Make the server's node a checker (a node that probes from your customers' point of view). A server that a \
+         checker cannot reach counts as blocked",
         |server| values(server.checker.then_some("")),
         |server, _| {
             server.checker = true;

@@ -20,7 +20,8 @@ use super::{
     wire::{Message, Owner, Request, error, kind},
 };
 
-/// The number of recent subscription updates that may still be answered with past objects, as draft 22 allows.
+/// How many recent subscription updates keep a route for past objects. Draft 22 allows a peer to send past objects in
+/// response to an update.
 const FETCHES_MAX: usize = 8;
 
 /// A request to forward.

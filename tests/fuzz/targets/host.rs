@@ -59,7 +59,8 @@ pub(crate) struct Machine {
     pub(crate) moments: Option<Vec<Disk>>,
 }
 
-/// A host with the name and the methods that the simulation's [`SimFiles`] expects.
+/// Replaces the simulation's `SimDataHost`. It has the same type name and methods, so that [`SimFiles`] compiles
+/// unchanged.
 #[derive(Clone, Debug)]
 pub(crate) struct SimDataHost(Arc<Mutex<Machine>>);
 

@@ -14,7 +14,7 @@ use crate::status::{
     relays::{Channel, Flows, RelayService},
 };
 
-/// The number of seconds of actor turn counts that a node reports.
+/// How many per-second counts of actor turns (handled events) a node reports.
 #[doc(hidden)]
 pub const TURNS_MAX: usize = 20;
 

@@ -24,7 +24,7 @@ pub struct Node {
     /// The time since its last report, in milliseconds. `None` if it has not reported to the current leader.
     #[serde(default)]
     pub heard_ms: Option<u64>,
-    /// Whether it is drained of workloads.
+    /// Whether the node is drained, which moves its workloads to other nodes.
     #[serde(default)]
     pub drained: bool,
     /// The release that it runs or last ran. `None` if it has not reported to any control node.

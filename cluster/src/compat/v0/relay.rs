@@ -1,4 +1,5 @@
-//! Recordings of `relay`. The event `Revoked` always had a list.
+//! Decodes format 0 recordings of the `relay` actor. In that format, the `Revoked` event always contained a revocation
+//! list, which is now optional.
 
 use postroad_core::{behavior::ReplyId, codec::WireError, recording, time::WallTime};
 use serde::{Deserialize, Serialize};

@@ -79,7 +79,7 @@ pub fn sessions(page: &Topology) -> Grid {
         .empty("No node has a session with a relay yet.")
         .of(&nodes)
         .column("from", |(node, _)| name(*node))
-        .narrow("to, round trip", |(_, sessions)| sessions.values().map(describe).collect::<Vec<_>>().join(", "));
+        .narrow("relays (round trip)", |(_, sessions)| sessions.values().map(describe).collect::<Vec<_>>().join(", "));
     let mut relays = page.domains.iter().flat_map(|domain| &domain.hubs);
     for relay in relays.by_ref().take(COLUMNS_MAX) {
         grid = grid.wide(&format!(">{}", relay.name), |(_, sessions)| match sessions.get(&relay.id) {

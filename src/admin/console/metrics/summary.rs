@@ -151,7 +151,7 @@ impl Summary {
             .iter()
             .map(|problem| (&problem.code, &problem.subject, problem.severity, problem.local))
             .collect();
-        let help = "A problem that status shows. The series exists for as long as the problem lasts.";
+        let help = "A problem reported by `postroad status`. The series exists for as long as the problem lasts.";
         let mut family = text.family("postroad_problem", "gauge", help);
         for (code, subject, severity, is_local) in series {
             let scope = if is_local { "node" } else { "cluster" };
@@ -183,7 +183,7 @@ impl Summary {
         for (workload, copy) in &self.copies {
             family.value(&[("workload", workload.as_str())], copy.age_seconds);
         }
-        let help = "How long the standby's copy paused the workload's replica. Control nodes only.";
+        let help = "How long the workload's replica was paused to take the standby's copy. Control nodes only.";
         let mut family = text.family("postroad_workload_copy_pause_seconds", "gauge", help);
         for (workload, copy) in &self.copies {
             family.value(&[("workload", workload.as_str())], f64::from(copy.pause_ms) / 1_000.0);

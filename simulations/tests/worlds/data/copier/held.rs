@@ -13,7 +13,8 @@ use crate::support::run;
 
 const LARGE: Edit = Edit::Write { path: "large", offset: 0, length: 500_000 };
 
-/// A pair whose standby holds a copy that still depends on one of the standby's files.
+/// Creates an owner and a standby. The standby has a held copy (one that is kept until the operator releases it), which
+/// still shares a file with the standby's current data.
 async fn pair_with_held_copy() -> (Pair, WallTime) {
     let paths: Vec<&'static str> = (0..200).map(|number| &*format!("upload-{number}").leak()).collect();
     let mut files = vec![LARGE];

@@ -41,9 +41,9 @@ pub(super) fn from_running(files: &[PathBuf], full: &Value, kept: &Value) -> Ori
     origin
 }
 
-/// Keeps the network names of the workload's first version. Compose prefixes them with the project name, which is `now`
-/// in this version and defaults to the directory's name. An update from a different directory would otherwise move
-/// every service to a new network.
+/// Keeps the network names of the workload's first version. Compose prefixes them with the project name, which defaults
+/// to the directory's name, so an update from a different directory would otherwise move every service to a new
+/// network. `now` is the project name in this version.
 pub(super) fn keep_network_names(project: &mut Project, now: &str) {
     for (key, name) in &mut project.network_names {
         if *name == format!("{now}_{key}")
