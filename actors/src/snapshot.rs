@@ -56,7 +56,7 @@ pub(crate) fn stored_level(store: &NodeStore) -> Result<Level, StoreError> {
 /// The snapshot in `store`, if there is a readable one.
 ///
 /// # Errors
-/// [`StoreError::Newer`] if its level is above `reads`, and the failures of the store.
+/// Returns [`StoreError::Newer`] if its level is above `reads`, or any error from the store.
 pub(crate) fn load(store: &NodeStore, reads: Level) -> Result<Option<HeldSnapshot>, StoreError> {
     let level = stored_level(store)?;
     if level > reads {

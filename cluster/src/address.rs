@@ -13,8 +13,8 @@ use crate::{
 /// Splits `host:port`. The host is lowercased and IPv6 brackets are removed, so that equal hosts compare equal.
 ///
 /// # Errors
-/// `ADDRESS_INVALID`. `what` names the address in the error message. A restore can store that message in its
-/// findings, so it must be the same in every release.
+/// Returns `ADDRESS_INVALID` if `text` is not a valid address. `what` names the address in the error message. A restore
+/// can store that message in its findings, so it must be the same in every release.
 pub fn host_and_port(what: &str, text: &str) -> Result<(String, u16), Refusal> {
     let refuse = |why: &str| {
         let shown: String = text.chars().take(80).collect();
@@ -77,7 +77,7 @@ pub fn listen_addresses(text: &str) -> Result<impl Iterator<Item = SocketAddr> +
 /// Returns a consumer's primary listen address, which it binds on every host.
 ///
 /// # Errors
-/// `ADDRESS_INVALID` if `text` is neither `ip:port` nor `localhost:port`.
+/// Returns `ADDRESS_INVALID` if `text` is neither `ip:port` nor `localhost:port`.
 pub fn listen_address(text: &str) -> Result<SocketAddr, Refusal> {
     match localhost_port(text).map_or_else(|| text.parse(), |port| Ok(SocketAddr::from((Ipv4Addr::LOCALHOST, port)))) {
         Ok(address) if address.port() > 0 && !address.ip().is_multicast() => Ok(address),

@@ -105,7 +105,7 @@ impl Archive {
     /// Validates the fields before they enter the log.
     ///
     /// # Errors
-    /// `RELEASE_DAMAGED`.
+    /// Returns `RELEASE_DAMAGED` if the size, the signature's length, the key ID or the description is invalid.
     pub fn check(&self) -> Result<(), Refusal> {
         let defect = if !(1..=ARCHIVE_BYTES_MAX).contains(&self.bytes) {
             Some(format!("it is empty or larger than {} MiB", ARCHIVE_BYTES_MAX >> 20))

@@ -123,7 +123,7 @@ pub trait ClusterInfo {
     /// nodes of every release compute the same state.
     ///
     /// # Errors
-    /// `LEVEL_TOO_LOW`.
+    /// Returns `LEVEL_TOO_LOW` if the cluster's level is below `needed`.
     fn check_level(&self, needed: Level) -> Result<(), Refusal>;
 
     /// The name of a node, or `None` if the node does not exist.
@@ -132,13 +132,13 @@ pub trait ClusterInfo {
     /// Checks that the node exists and has the role.
     ///
     /// # Errors
-    /// `NODE_UNKNOWN` or `ROLE_MISSING`.
+    /// Returns `NODE_UNKNOWN` if the node does not exist, or `ROLE_MISSING` if it does not have the role.
     fn check_role(&self, node: NodeId, role: Role) -> Result<(), Refusal>;
 
     /// Checks that the node does not already listen on this address.
     ///
     /// # Errors
-    /// `LISTEN_TAKEN`.
+    /// Returns `LISTEN_TAKEN` if the address is already in use on that node.
     fn check_listener(&self, node: NodeId, address: SocketAddr) -> Result<(), Refusal>;
 
     /// The target port of a user-defined link, or `None` if no link has that name.

@@ -87,8 +87,8 @@ impl FleetReport {
     /// Checks that the report is small enough for the leader to keep.
     ///
     /// # Errors
-    /// `TOO_MANY` if it is larger than any legitimate report. The combined reports of all nodes might then not fit in a
-    /// message.
+    /// Returns `TOO_MANY` if it is larger than any legitimate report. The combined reports of all nodes might then not
+    /// fit in a message.
     pub fn check_size(&self) -> Result<(), Refusal> {
         let bytes = codec::encode_at(Level::NEWEST, self).len();
         if bytes <= REPORT_BYTES_MAX {

@@ -280,7 +280,7 @@ impl ClusterState {
     /// other nodes only actions about themselves. `apply` checks again, because the node may have since been removed.
     ///
     /// # Errors
-    /// `NOT_FOUNDED`, `ALREADY_FOUNDED`, or `NOT_ALLOWED` with what is missing.
+    /// Returns `NOT_FOUNDED`, `ALREADY_FOUNDED`, or `NOT_ALLOWED` with what is missing.
     pub fn may_propose(&self, by: NodeId, action: &Action) -> Result<(), Refusal> {
         match (&self.cluster, action) {
             (None, Action::ClusterInit { .. }) => return Ok(()),
@@ -469,7 +469,7 @@ impl ClusterState {
     /// Looks up a node by ID.
     ///
     /// # Errors
-    /// `NODE_UNKNOWN`. The message says whether the node was removed.
+    /// Returns `NODE_UNKNOWN` if the node does not exist. The message says whether the node was removed.
     pub fn node(&self, node: NodeId) -> Result<&NodeRecord, Refusal> {
         self.nodes.get(&node).ok_or_else(|| {
             let found = if self.revoked_nodes.contains(&node) { "was removed" } else { "is not a node of the cluster" };

@@ -42,7 +42,7 @@ impl Backup {
     /// Refuses an authority that is not the one of the backup's cluster.
     ///
     /// # Errors
-    /// `AUTHORITY_FOREIGN`.
+    /// Returns `AUTHORITY_FOREIGN` if the backup does not list the authority's certificate.
     pub fn check_authority(&self, authority: &Authority) -> Result<(), Refusal> {
         if self.state.authorities.iter().any(|known| known == authority.certificate()) {
             return Ok(());

@@ -176,7 +176,7 @@ impl Consensus {
     /// Creates a group with this node as its only member. Other nodes reach it at `address`.
     ///
     /// # Errors
-    /// [`ConsensusError::AlreadyFounded`] if this member has a log or has voted.
+    /// Returns [`ConsensusError::AlreadyFounded`] if this member has a log or has voted.
     pub async fn init(&self, address: String) -> Result<(), ConsensusError> {
         self.0.terms.founded();
         let members = BTreeMap::from([(self.0.me.0, BasicNode::new(address))]);

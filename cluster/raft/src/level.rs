@@ -21,7 +21,7 @@ pub(crate) fn stored(log: &LogStore, state: &StateStore) -> Result<(Level, &'sta
 /// Checks that a release that supports levels up to `reads` can read a member's disk. The disk is not modified.
 ///
 /// # Errors
-/// [`StoreError::Newer`], or any error from the store.
+/// Returns [`StoreError::Newer`], or any error from the store.
 pub fn check_level(log: &LogStore, state: &StateStore, reads: Level) -> Result<(), StoreError> {
     let (level, file) = stored(log, state)?;
     if level > reads { Err(StoreError::Newer { file, level, release: None }) } else { Ok(()) }

@@ -98,7 +98,7 @@ impl MediaRecords {
     /// A version with its table.
     ///
     /// # Errors
-    /// `MEDIA_VERSION_UNKNOWN`.
+    /// Returns `MEDIA_VERSION_UNKNOWN` if the version was never published or is no longer kept.
     pub fn get(&self, version: Version) -> Result<(&Published, &Table), Refusal> {
         let published = self.history.iter().find(|published| published.version == version);
         published.and_then(|published| self.with_table(published)).ok_or_else(|| {

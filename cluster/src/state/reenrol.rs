@@ -21,7 +21,8 @@ impl ClusterState {
     /// Rejects a control node that cannot be re-enrolled.
     ///
     /// # Errors
-    /// `NODE_UNKNOWN` or `REENROLL_CONTROL`.
+    /// Returns `NODE_UNKNOWN` if the node does not exist. Returns `REENROLL_CONTROL` for the only control node, and for
+    /// any control node below format level 3.
     pub fn check_reenrolment(&self, node: NodeId) -> Result<(), Refusal> {
         let name = &self.node(node)?.name;
         if !self.issuers.contains_key(&node) {

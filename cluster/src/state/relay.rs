@@ -143,7 +143,7 @@ impl ClusterState {
     /// Rejects the removal if a consumer and its target would be left without a common ready relay.
     ///
     /// # Errors
-    /// `RELAY_LAST_PATH`.
+    /// Returns `RELAY_LAST_PATH` if a link would have no path left.
     #[doc(hidden)]
     pub fn check_orphans(&self, relay: NodeId, reports: &BTreeMap<NodeId, FleetReport>) -> Result<(), Refusal> {
         let others =

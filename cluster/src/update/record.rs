@@ -100,7 +100,7 @@ impl Target {
     }
 
     /// # Errors
-    /// `LEVEL_UNSUPPORTED` if the release could not read the data of a cluster at that level.
+    /// Returns `LEVEL_UNSUPPORTED` if the release could not read the data of a cluster at that level.
     pub fn check_level(&self, level: Level) -> Result<(), Refusal> {
         if self.level >= level {
             return Ok(());
@@ -128,7 +128,7 @@ pub struct Options {
 
 impl Options {
     /// # Errors
-    /// `UPDATE_INVALID`.
+    /// Returns `UPDATE_INVALID` if the batch size or the observation time is out of range.
     pub fn check(&self) -> Result<(), Refusal> {
         let (found, flag) = if !(1..=BATCH_MAX).contains(&self.batch) {
             (format!("a batch must have 1 to {BATCH_MAX} nodes, not {}", self.batch), "--batch")

@@ -232,7 +232,8 @@ impl Planner {
     /// entry is applied.
     ///
     /// # Errors
-    /// `DATA_OWNER_ANSWERS`, `DATA_NO_COPY` or `DATA_OWNER_UNCERTAIN`.
+    /// Returns `DATA_OWNER_ANSWERS`, `DATA_NO_COPY` or `DATA_OWNER_UNCERTAIN` if a promotion or a discard is
+    /// unnecessary, impossible or unsafe.
     #[doc(hidden)]
     pub fn check_data_order(
         &self,

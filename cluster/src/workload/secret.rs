@@ -117,7 +117,8 @@ impl SecretTarget {
 /// Validates a workload's secret references, including conflicts with its own environment variables.
 ///
 /// # Errors
-/// `SECRET_INVALID`.
+/// Returns `SECRET_INVALID` if there are too many references, or if a file or variable name is invalid or conflicts
+/// with another.
 pub fn check_uses(workload: &Name, uses: &[SecretUse], environment: &BTreeMap<String, String>) -> Result<(), Refusal> {
     let invalid = |found: String, hint: &str| Err(Refusal::new(code::SECRET_INVALID, found, hint));
     if uses.len() > USES_MAX {
@@ -152,7 +153,7 @@ pub fn check_uses(workload: &Name, uses: &[SecretUse], environment: &BTreeMap<St
 /// value.
 ///
 /// # Errors
-/// `SECRET_INVALID`.
+/// Returns `SECRET_INVALID` if the value is empty or too large.
 pub fn check_size(name: &Name, bytes: usize) -> Result<(), Refusal> {
     let (found, hint) = match bytes {
         0 => ("is empty".to_owned(), "Check the file, or the command that writes the value"),
@@ -193,7 +194,7 @@ impl SecretRecords {
     /// The newest version of a secret.
     ///
     /// # Errors
-    /// `SECRET_UNKNOWN`.
+    /// Returns `SECRET_UNKNOWN` if no secret has that name.
     pub fn newest(&self, name: &Name) -> Result<(Version, &SecretVersion), Refusal> {
         let newest = self.0.get(name).and_then(BTreeMap::last_key_value);
         newest.map(|(version, value)| (*version, value)).ok_or_else(|| self.unknown(name))
@@ -222,7 +223,7 @@ impl SecretRecords {
     /// Pins each use without a version to the newest version, and checks that every use can be satisfied.
     ///
     /// # Errors
-    /// `SECRET_UNKNOWN`, or `SECRET_INVALID` if a binary value is used as a variable.
+    /// Returns `SECRET_UNKNOWN`, or `SECRET_INVALID` if a binary value is used as a variable.
     pub fn pin(&self, uses: &mut [SecretUse]) -> Result<(), Refusal> {
         for used in uses {
             let (newest, _) = self.newest(&used.name)?;

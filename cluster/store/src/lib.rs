@@ -53,8 +53,8 @@ impl Databases {
     /// interrupts the creation, the next call starts over.
     ///
     /// # Errors
-    /// [`StoreError::Missing`] if `node.redb` exists but another file does not. A node that started with its old
-    /// identity and an empty log would have forgotten its vote, and could vote twice.
+    /// Returns [`StoreError::Missing`] if `node.redb` exists but another file does not. A node that started with its
+    /// old identity and an empty log would have forgotten its vote, and could vote twice.
     ///
     /// [`StoreError::Foreign`], [`StoreError::Corrupt`] and [`StoreError::Disk`] name the affected file. In these cases
     /// no file is modified, except by crash recovery.
@@ -84,7 +84,7 @@ impl Databases {
     /// them open.
     ///
     /// # Errors
-    /// [`StoreError::Newer`], [`StoreError::Foreign`], or a disk error.
+    /// Returns [`StoreError::Newer`], [`StoreError::Foreign`], or a disk error.
     pub fn check_headers(disk: &dyn Disk) -> Result<(), StoreError> {
         for kind in [database::Kind::Node, database::Kind::State, database::Kind::Log] {
             database::is_initialized(disk, kind, Level::NEWEST)?;

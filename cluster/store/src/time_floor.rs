@@ -43,7 +43,7 @@ impl TimeFloor {
     /// Loads the floor from `node`, or returns an empty floor if none is stored.
     ///
     /// # Errors
-    /// [`StoreError::Corrupt`] if the stored row has an unknown format, or any read error.
+    /// Returns [`StoreError::Corrupt`] if the stored row has an unknown format, or any read error.
     pub fn load(node: &NodeStore) -> Result<Self, StoreError> {
         let Some(row) = node.get(Table::TimeFloor, KEY)? else { return Ok(Self::default()) };
         Self::decode(&row).ok_or_else(|| StoreError::Corrupt {

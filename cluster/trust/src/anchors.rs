@@ -54,8 +54,8 @@ impl Anchors {
     /// Verifies a DER certificate chain at the time `wall`. The order is leaf, issuer and, optionally, authority.
     ///
     /// # Errors
-    /// [`TrustError::ChainLength`] or the `Certificate…` error that matches the defect. Nothing in a rejected chain can
-    /// be trusted, including the parts that the error message quotes.
+    /// Returns [`TrustError::ChainLength`] or the `Certificate…` error that matches the defect. Nothing in a rejected
+    /// chain can be trusted, including the parts that the error message quotes.
     pub fn verify_chain(&self, chain: &[&[u8]], wall: WallTime) -> Result<Verified<PeerIdentity>, TrustError> {
         read::check_bounds(chain)?;
         let leaf = read::leaf(chain[0])?;
@@ -79,8 +79,8 @@ impl Anchors {
     /// key.
     ///
     /// # Errors
-    /// [`TrustError::CertificateRevoked`] for a revoked node, or [`TrustError::SignatureInvalid`] if no authority of
-    /// this cluster signed the key.
+    /// Returns [`TrustError::CertificateRevoked`] for a revoked node, or [`TrustError::SignatureInvalid`] if no
+    /// authority of this cluster signed the key.
     pub fn verify_snapshot_key(
         &self,
         node: NodeId,

@@ -42,7 +42,7 @@ impl Authority {
     /// Creates the authority for a new cluster, or a replacement for an existing authority.
     ///
     /// # Errors
-    /// [`TrustError::CertificateUnwritable`] if `wall` cannot be represented in a certificate.
+    /// Returns [`TrustError::CertificateUnwritable`] if `wall` cannot be represented in a certificate.
     pub fn create(cluster: &Name, entropy: &dyn Entropy, wall: WallTime) -> Result<Self, TrustError> {
         let key = SigningKey::generate(entropy);
         let validity = ValidityPeriod::issued(wall, AUTHORITY_LIFETIME);
@@ -97,8 +97,8 @@ impl Authority {
     /// certify nodes of this cluster. It is valid for [`ISSUER_LIFETIME`], but no longer than the authority itself.
     ///
     /// # Errors
-    /// [`TrustError::CertificateExpired`] or [`TrustError::CertificateNotYetValid`] if the authority is not valid at
-    /// `wall`.
+    /// Returns [`TrustError::CertificateExpired`] or [`TrustError::CertificateNotYetValid`] if the authority is not
+    /// valid at `wall`.
     pub fn certify_issuer(
         &self,
         public: PublicKey,

@@ -22,8 +22,8 @@ pub fn sign_grant(key: &SigningKey, signer: NodeId, grant: &Grant) -> SignedGran
 /// and expiry are checked separately by [`postroad_cluster::relays::grant::check`].
 ///
 /// # Errors
-/// [`TrustError::SignerUnknown`] (the next snapshot may include the signer), [`TrustError::SignatureInvalid`] or
-/// [`TrustError::ContentMalformed`].
+/// Returns [`TrustError::SignerUnknown`] (the next snapshot may include the signer), [`TrustError::SignatureInvalid`]
+/// or [`TrustError::ContentMalformed`].
 pub fn verify_grant(
     signed: &SignedGrant,
     trusted: &dyn Fn(NodeId, &PublicKey) -> bool,

@@ -37,7 +37,7 @@ impl PeerIdentity {
     /// Checks that the node has the role.
     ///
     /// # Errors
-    /// [`TrustError::RoleMissing`].
+    /// Returns [`TrustError::RoleMissing`] if the node does not have the role.
     pub fn require(&self, role: Role) -> Result<(), TrustError> {
         if self.roles.contains(&role) {
             return Ok(());
@@ -69,7 +69,7 @@ pub fn certifiable_roles(roles: &BTreeSet<Role>, node: NodeId, issuer: NodeId) -
 /// certificate. `starts` and `expires` cover only the leaf and the issuer.
 ///
 /// # Errors
-/// [`TrustError::ChainLength`], or a parse error if a certificate does not have the form that Postroad issues.
+/// Returns [`TrustError::ChainLength`], or a parse error if a certificate does not have the form that Postroad issues.
 pub fn read_identity(chain: &[&[u8]]) -> Result<PeerIdentity, TrustError> {
     read::check_bounds(chain)?;
     let leaf = read::leaf(chain[0])?;

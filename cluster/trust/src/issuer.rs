@@ -39,7 +39,8 @@ impl Issuer {
     /// [`crate::Authority::certify_issuer`].
     ///
     /// # Errors
-    /// [`TrustError::IssuerKeyMismatch`], [`TrustError::CertificateForeign`], or an error from parsing the certificate.
+    /// Returns [`TrustError::IssuerKeyMismatch`], [`TrustError::CertificateForeign`], or an error from parsing the
+    /// certificate.
     pub fn new(cluster: Name, key: SigningKey, certificate: Vec<u8>) -> Result<Self, TrustError> {
         let read = read::issuer(&certificate)?;
         if read.cluster != cluster {
@@ -80,7 +81,7 @@ impl Issuer {
     /// certificate.
     ///
     /// # Errors
-    /// [`TrustError::SubjectInvalid`] for an invalid subject. [`TrustError::CertificateExpired`] or
+    /// Returns [`TrustError::SubjectInvalid`] for an invalid subject. Returns [`TrustError::CertificateExpired`] or
     /// [`TrustError::CertificateNotYetValid`] if the issuer's own certificate is not valid at `wall`.
     pub fn issue(
         &self,

@@ -142,7 +142,7 @@ impl Default for Sha256 {
 /// Verifies an Ed25519 signature over `message`.
 ///
 /// # Errors
-/// [`TrustError::SignatureInvalid`], including when the signature has the wrong length or the key is invalid.
+/// Returns [`TrustError::SignatureInvalid`], including when the signature has the wrong length or the key is invalid.
 pub fn verify_signature(key: &PublicKey, message: &[u8], signature: &[u8]) -> Result<(), TrustError> {
     UnparsedPublicKey::new(&ED25519, &key.0).verify(message, signature).map_err(|_| TrustError::SignatureInvalid)
 }

@@ -15,7 +15,7 @@ pub fn prove_key(key: &SigningKey, node: NodeId, exporter: &[u8; 32]) -> Vec<u8>
 /// Verifies a signature from [`prove_key`] against the node's known public key.
 ///
 /// # Errors
-/// [`TrustError::SignatureInvalid`].
+/// Returns [`TrustError::SignatureInvalid`] if the signature does not match.
 pub fn verify_key(public: PublicKey, node: NodeId, exporter: &[u8; 32], signature: &[u8]) -> Result<(), TrustError> {
     let signed = Signed { content: exporter.to_vec(), signer: node, key: public, signature: signature.to_vec() };
     signed.verify(CONTEXT, &|_, _| true).map(drop)

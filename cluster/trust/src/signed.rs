@@ -31,7 +31,8 @@ impl Signed {
     /// Verifies the signature for the purpose `context`. `trusted` decides whether the given node and key may sign it.
     ///
     /// # Errors
-    /// [`TrustError::SignerUnknown`], which is checked before any cryptography, or [`TrustError::SignatureInvalid`].
+    /// Returns [`TrustError::SignerUnknown`], which is checked before any cryptography, or
+    /// [`TrustError::SignatureInvalid`].
     pub fn verify(
         &self,
         context: &'static str,

@@ -35,7 +35,8 @@ impl JoinSecret {
     /// Parses the output of [`JoinSecret::to_text`], ignoring case and surrounding whitespace.
     ///
     /// # Errors
-    /// [`TrustError::TokenMalformed`]. A checksum distinguishes a typo from an unknown token.
+    /// Returns [`TrustError::TokenMalformed`] if `text` is not a valid token. A checksum distinguishes a typo from an
+    /// unknown token.
     pub fn parse(text: &str) -> Result<Self, TrustError> {
         let malformed = |reason| TrustError::TokenMalformed { reason };
         let text = Zeroizing::new(text.trim().to_ascii_lowercase());
@@ -124,7 +125,7 @@ impl TokenVerifier {
     /// Verifies a joining node's proof in constant time.
     ///
     /// # Errors
-    /// [`TrustError::TokenProofInvalid`].
+    /// Returns [`TrustError::TokenProofInvalid`] if the proof does not match.
     pub fn check(&self, exporter: &[u8; 32], public: &PublicKey, proof: &[u8]) -> Result<(), TrustError> {
         hmac::verify(&self.key(), &statement(exporter, public), proof).map_err(|_| TrustError::TokenProofInvalid)
     }

@@ -52,7 +52,7 @@ pub async fn connect(path: &Path) -> io::Result<UnixStream> {
 /// Checks that `path` is either a socket or does not exist.
 ///
 /// # Errors
-/// `SOCKET_FOREIGN`.
+/// Returns `SOCKET_FOREIGN` if `path` exists and is not a socket.
 pub fn refuse_foreign(path: &Path) -> Result<(), Failure> {
     if std::fs::symlink_metadata(path).is_ok_and(|found| !found.file_type().is_socket()) {
         let message = format!("{} exists and is not a socket, so it was not replaced", path.display());

@@ -74,7 +74,7 @@ impl BackupSet {
     /// Validates everything that can be checked without accessing the storage.
     ///
     /// # Errors
-    /// `BACKUP_LOCATION_INVALID`. The message never includes a secret.
+    /// Returns `BACKUP_LOCATION_INVALID` if a check fails. The message never includes a secret.
     pub fn check(&self) -> Result<(), Refusal> {
         location::check(&self.location)?;
         if let Some(variables) = &self.variables {
@@ -97,7 +97,7 @@ impl BackupSet {
     /// Checks that these variables may be passed to restic.
     ///
     /// # Errors
-    /// `BACKUP_LOCATION_INVALID`. The message never includes a value.
+    /// Returns `BACKUP_LOCATION_INVALID` if a variable is rejected. The message never includes a value.
     pub fn check_variables(variables: &BTreeMap<String, String>) -> Result<(), Refusal> {
         for (name, value) in variables {
             if !location::VARIABLES.contains(&name.as_str()) {

@@ -54,7 +54,8 @@ pub const VARIABLES: &[&str] = &[
 /// Rejects a location that restic could not use on every host, or that contains a password.
 ///
 /// # Errors
-/// `BACKUP_LOCATION_INVALID`.
+/// Returns `BACKUP_LOCATION_INVALID` if the location contains credentials, or is neither a supported remote location
+/// nor a valid absolute path.
 pub fn check(location: &str) -> Result<(), Refusal> {
     let refuse = |found: String, hint: &str| Err(Refusal::new(code::BACKUP_LOCATION_INVALID, found, hint));
     let address = location.split_once("://").map_or("", |(_, rest)| rest.split('/').next().unwrap_or_default());

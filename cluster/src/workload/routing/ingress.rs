@@ -109,7 +109,7 @@ impl<'a> HttpAddresses<'a> {
     /// Parses and validates all addresses.
     ///
     /// # Errors
-    /// `ADDRESS_INVALID`, with a description of the problem.
+    /// Returns `ADDRESS_INVALID`, with a description of the problem.
     pub fn parse(self) -> Result<Vec<HttpAddress>, Refusal> {
         let addresses = self.parse_each()?;
         check_redirects(&addresses)?;
@@ -120,7 +120,7 @@ impl<'a> HttpAddresses<'a> {
     /// addresses.
     ///
     /// # Errors
-    /// `ADDRESS_INVALID`, with a description of the problem.
+    /// Returns `ADDRESS_INVALID`, with a description of the problem.
     pub fn parse_each(self) -> Result<Vec<HttpAddress>, Refusal> {
         let mut addresses = Vec::new();
         for text in self.texts() {
@@ -197,7 +197,7 @@ impl Ingress {
     /// Parses `ip:port`, or space-separated addresses such as `https://example.org/shop`.
     ///
     /// # Errors
-    /// `ADDRESS_INVALID`, with a description of the problem.
+    /// Returns `ADDRESS_INVALID`, with a description of the problem.
     pub fn parse(text: &str) -> Result<Self, Refusal> {
         match HttpAddresses::new(text) {
             Some(addresses) => addresses.parse().map(Self::Http),

@@ -94,7 +94,8 @@ impl Connection {
     /// running late adds its grace period to the timeout.
     ///
     /// # Errors
-    /// [`CallError`]. A connection allows at most [`postroad_cluster::limits::CALLS_PER_PEER_MAX`] pending calls.
+    /// Returns a [`CallError`] if the call fails. A connection allows at most
+    /// [`postroad_cluster::limits::CALLS_PER_PEER_MAX`] pending calls.
     pub async fn call<Q: Message, A: Message>(&self, request: &Q, wait: Duration) -> Result<A, CallError> {
         self.call_at(request.level(), request, wait).await
     }

@@ -106,7 +106,7 @@ impl Endpoint {
     /// Dials a peer and waits up to [`HANDSHAKE_TIMEOUT`] until both ends have verified each other.
     ///
     /// # Errors
-    /// [`ConnectError`], which includes the peer's reason if the peer rejected the connection.
+    /// Returns a [`ConnectError`], which includes the peer's reason if the peer rejected the connection.
     pub async fn connect(
         &self,
         address: SocketAddr,

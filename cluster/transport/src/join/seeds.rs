@@ -104,7 +104,8 @@ impl fmt::Debug for JoinOptions {
 /// cluster or is temporarily unable to decide is skipped.
 ///
 /// # Errors
-/// [`JoinError`]. A join is idempotent: a retry with the same token and key gets the same response.
+/// Returns a [`JoinError`] if the join fails. A join is idempotent: a retry with the same token and key gets the same
+/// response.
 pub async fn join(options: JoinOptions) -> Result<Joined, JoinError> {
     join_reading(Level::NEWEST, options).await
 }

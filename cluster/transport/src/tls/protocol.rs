@@ -65,7 +65,7 @@ impl Protocol {
     /// Checks that `peer` may be the server for this protocol.
     ///
     /// # Errors
-    /// [`TrustError::RoleMissing`].
+    /// Returns [`TrustError::RoleMissing`] if the peer does not have a role that may serve the protocol.
     pub fn check_server(self, peer: &PeerIdentity) -> Result<(), TrustError> {
         match self {
             Self::Control | Self::Join => peer.require(Role::Control),
@@ -78,7 +78,7 @@ impl Protocol {
     /// hosts have no certificate.
     ///
     /// # Errors
-    /// [`TrustError::RoleMissing`].
+    /// Returns [`TrustError::RoleMissing`] if the peer does not have a role that may use the protocol.
     pub fn check_client(self, peer: &PeerIdentity) -> Result<(), TrustError> {
         match self {
             Self::Control | Self::Join => Ok(()),

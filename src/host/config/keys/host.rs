@@ -30,7 +30,7 @@ pub(super) fn invalid_reason(text: &str) -> Option<&'static str> {
 /// own validation.
 ///
 /// # Errors
-/// `ADDRESS_INVALID`.
+/// Returns `ADDRESS_INVALID` if `text` is not a connectable address.
 pub fn refuse_impossible(text: &str) -> Result<(), Failure> {
     let Some(why) = invalid_reason(text.trim()) else { return Ok(()) };
     Err(Failure::new(

@@ -108,7 +108,7 @@ pub fn is_table(path: &Path) -> bool {
 /// Reads the table at `path`.
 ///
 /// # Errors
-/// `CONFIG_UNREADABLE`, or `CONFIG_INVALID` with every error.
+/// Returns `CONFIG_UNREADABLE`, or `CONFIG_INVALID` with every error.
 pub fn load(path: &Path) -> Result<Table, Failure> {
     let text =
         file::read_text(path).map_err(|error| file::unreadable("the media table", path, &error, EXAMPLE_COMMAND))?;
@@ -118,7 +118,7 @@ pub fn load(path: &Path) -> Result<Table, Failure> {
 /// Reads `text`, the content of the file at `path`.
 ///
 /// # Errors
-/// `CONFIG_INVALID` with every error.
+/// Returns `CONFIG_INVALID` with every error.
 pub fn parse(path: &Path, text: &str) -> Result<Table, Failure> {
     let document = file::parse(path, text, is_key).map_err(|error| invalid(&[error], EXAMPLE_COMMAND))?;
     let mut reader = Reader::default();

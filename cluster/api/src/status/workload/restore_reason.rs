@@ -72,7 +72,7 @@ impl WorkloadStatus {
     /// Rejects a restore that the data's host could not perform.
     ///
     /// # Errors
-    /// `DATA_OWNER_UNCERTAIN`, with a hint on how to proceed.
+    /// Returns `DATA_OWNER_UNCERTAIN`, with a hint on how to proceed.
     #[doc(hidden)]
     pub fn check_host_for_restore(&self, host: &str) -> Result<(), Refusal> {
         let name = &self.name;
