@@ -13,7 +13,8 @@ e2e_threads=10
 options=(--workspace --locked --profile optimized)
 built=$target/optimized
 
-# Builds and caches an earlier commit's binary. Little but the cryptography is optimized, because the tests mostly wait.
+# Builds and caches an earlier commit's binary. Apart from the cryptography, most of it is unoptimized, because the
+# tests mostly wait.
 build_release() {
     local commit=$1 source=$target/releases/source
     [ -x "$POSTROAD_RELEASES/postroad-$commit" ] && return
@@ -123,8 +124,8 @@ release_engines() {
     POSTROAD_IMAGE_STORE=mixed run_tests --test release -- adoption:: containers:: moved_projects:: push::
 }
 
-# It needs an idle machine. QEMU translates each new worker's code anew, so on two slow cores a reload takes most of the
-# 5 s for which the demo lets a flow stall.
+# This needs an idle machine. QEMU translates the code again for each new worker, so on two slow cores a reload takes
+# most of the 5 s that the demo allows a flow to stall.
 demonstrate_on_arm64() {
     local log=$target/demo-arm64.log
     step 'the demonstration on arm64, under emulation'

@@ -22,7 +22,7 @@ groups:
         expr: |
           max by (job, subject) (postroad_problem{code="WORKLOAD_DOWN"})
         for: 1m
-        # A program that keeps crashing runs for a moment between its failures.
+        # A program that keeps crashing runs briefly between its failures.
         keep_firing_for: 5m
         labels:
           severity: critical
@@ -54,7 +54,8 @@ groups:
             Make sure that more than half of the control nodes run and reach each other.
             `postroad control list` shows them. Links keep working until the policy lease ends.
 
-      # The next three rules cover every other problem that status knows, also those of later releases.
+      # The next three rules cover every other problem that `postroad status` reports, including those that later
+      # releases add.
       - alert: PostroadFailing
         expr: |
           max by (job, code, subject) (postroad_problem{scope="cluster", severity="failing",
@@ -114,7 +115,7 @@ groups:
           summary: "Prometheus cannot scrape {{ $labels.instance }}."
           description: "Run `postroad status` on that host. If the node runs, check the console's address, certificate and token."
 
-      # Without any target, all other rules are silent.
+      # If there is no scrape target, none of the other rules can fire.
       - alert: PostroadAllTargetsDown
         expr: |
           max by (job) (up{job=~"postroad.*"}) == 0
@@ -179,7 +180,8 @@ groups:
           summary: "New connections from {{ $labels.instance }} are refused with {{ $labels.reason }}."
           description: "Run `postroad status` on that node. Its log names the links."
 
-      # The counter exists only while a replica runs. A program that exits at once shows as a workload that is down.
+      # The counter exists only while a replica runs. A program that exits immediately is reported as a workload that is
+      # down.
       - alert: PostroadWorkloadRestarting
         expr: |
           max by (job, workload) (increase(postroad_workload_starts_total[15m])) > 4
