@@ -71,13 +71,13 @@ impl Description {
     /// Returns a clause that describes what is invalid, if anything.
     #[must_use]
     pub fn defect(&self) -> Option<String> {
-        let is_letter = |letter: u8| letter.is_ascii_alphanumeric() || letter == b'_';
+        let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || byte == b'_';
         if ReleaseVersion::parse(&self.version).is_none() {
             Some("its version is not of the form 1.2.3".to_owned())
         } else if self.level < Level::FIRST {
             Some("its format level is 0".to_owned())
         } else if !(1..=RELEASE_CHARS_MAX).contains(&self.architecture.len())
-            || !self.architecture.bytes().all(is_letter)
+            || !self.architecture.bytes().all(is_allowed)
         {
             Some("its architecture is not a name such as x86_64".to_owned())
         } else {
@@ -167,8 +167,8 @@ enum Identifier {
 impl ReleaseVersion {
     #[must_use]
     pub fn parse(text: &str) -> Option<Self> {
-        let is_letter = |letter: u8| letter.is_ascii_alphanumeric() || b".-+".contains(&letter);
-        if text.len() > RELEASE_CHARS_MAX || !text.bytes().all(is_letter) {
+        let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b".-+".contains(&byte);
+        if text.len() > RELEASE_CHARS_MAX || !text.bytes().all(is_allowed) {
             return None;
         }
         let text = text.split('+').next()?;

@@ -101,11 +101,11 @@ impl DeltaEncoder {
         let shortest = 1 << (self.bits - 2);
         let longest = bytes.len().min(8 << self.bits);
         let mut window = 0_u32;
-        for (at, byte) in bytes[..longest].iter().enumerate() {
+        for (index, byte) in bytes[..longest].iter().enumerate() {
             // Each byte leaves the window after 16 more.
             window = (window << 2).wrapping_add((u32::from(*byte) + 1).wrapping_mul(0x9E37_79B1));
-            if at >= shortest && window.leading_zeros() >= self.bits {
-                return &bytes[..=at];
+            if index >= shortest && window.leading_zeros() >= self.bits {
+                return &bytes[..=index];
             }
         }
         &bytes[..longest]

@@ -176,8 +176,11 @@ impl SharedNames {
     fn new(domains: &[&FailureDomain]) -> Self {
         let mut distinct = BTreeMap::new();
         let mut holders = BTreeMap::<_, Vec<usize>>::new();
-        let firsts =
-            domains.iter().enumerate().map(|(at, domain)| *distinct.entry(domain.parts()).or_insert(at)).collect();
+        let firsts = domains
+            .iter()
+            .enumerate()
+            .map(|(index, domain)| *distinct.entry(domain.parts()).or_insert(index))
+            .collect();
         for (parts, domain) in distinct {
             for part in parts.into_iter().filter(|(_, name)| name.is_some()) {
                 holders.entry(part).or_default().push(domain);
@@ -280,7 +283,7 @@ mod tests {
             let found = groups(&domains.iter().collect::<Vec<_>>());
             let numbers: BTreeSet<_> = found.iter().filter_map(|member| member.group).collect();
             assert_eq!(numbers.len(), 4, "{found:?}");
-            assert!(found.iter().enumerate().all(|(at, member)| member.is_link == (at == position)), "{found:?}");
+            assert!(found.iter().enumerate().all(|(index, member)| member.is_link == (index == position)), "{found:?}");
             assert_eq!(found[position].related, numbers, "the bridge should be related to every group");
             let first = &found[usize::from(position == 0)];
             assert_eq!(

@@ -5,15 +5,15 @@ use std::borrow::Cow;
 
 /// Whether a terminal would interpret the character instead of displaying it. This covers control characters, which
 /// make up escape codes, and bidirectional overrides, which can disguise the text that follows.
-fn controls(letter: char) -> bool {
-    letter.is_control() || matches!(letter, '\u{200e}' | '\u{200f}' | '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
+fn controls(ch: char) -> bool {
+    ch.is_control() || matches!(ch, '\u{200e}' | '\u{200f}' | '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
 }
 
 /// Returns the text on one line, with `·` in place of each unprintable character.
 #[must_use]
 pub fn printable(text: &str) -> Cow<'_, str> {
     if text.chars().any(controls) {
-        text.chars().map(|letter| if controls(letter) { '·' } else { letter }).collect()
+        text.chars().map(|ch| if controls(ch) { '·' } else { ch }).collect()
     } else {
         Cow::Borrowed(text)
     }
@@ -23,7 +23,7 @@ pub fn printable(text: &str) -> Cow<'_, str> {
 /// emit after each color.
 fn leading_colour(text: &str) -> Option<&str> {
     let code = text.strip_prefix("\x1b[")?;
-    let end = code.trim_start_matches(|letter: char| letter.is_ascii_digit() || matches!(letter, ';' | ':'));
+    let end = code.trim_start_matches(|ch: char| ch.is_ascii_digit() || matches!(ch, ';' | ':'));
     let rest = end.strip_prefix(['m', 'K'])?;
     Some(&text[..text.len() - rest.len()])
 }
@@ -37,10 +37,10 @@ pub fn plain_except<'a>(text: &'a str, kept: &[&str]) -> Cow<'a, str> {
     }
     let mut plain = String::with_capacity(text.len());
     let mut rest = text;
-    while let Some(letter) = rest.chars().next() {
+    while let Some(ch) = rest.chars().next() {
         let colour = leading_colour(rest);
-        let piece = colour.unwrap_or(&rest[..letter.len_utf8()]);
-        if !controls(letter) || kept.contains(&piece) {
+        let piece = colour.unwrap_or(&rest[..ch.len_utf8()]);
+        if !controls(ch) || kept.contains(&piece) {
             plain.push_str(piece);
         } else if colour.is_none() {
             plain.push('·');
@@ -89,7 +89,7 @@ pub fn shortened(reason: &str, max: usize) -> String {
         return reason;
     }
     let begins_sentence = |at: &usize| reason[at + 2..].starts_with(char::is_uppercase);
-    let split = reason.rmatch_indices(". ").map(|(at, _)| at).find(begins_sentence);
+    let split = reason.rmatch_indices(". ").map(|(offset, _)| offset).find(begins_sentence);
     let (cause, hint) = reason.split_at(split.unwrap_or(reason.len()));
     let hint = first_clauses(hint, max - cause.len().min(max / 4));
     without_middle(cause, max - hint.len()) + &hint

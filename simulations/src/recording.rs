@@ -168,12 +168,12 @@ mod tests {
             [Event::Begin, Event::Started { id: "a".into(), run: 1 }, Event::Started { id: "b".into(), run: 2 }];
         let mut state = base.clone();
         let mut turns = Vec::new();
-        for (at, event) in events.into_iter().enumerate() {
-            let turn = Turn { now: MonotonicTime(at as u64), ..Turn::default() };
+        for (index, event) in events.into_iter().enumerate() {
+            let turn = Turn { now: MonotonicTime(index as u64), ..Turn::default() };
             let mut effects = Vec::new();
             state.on(turn, event.clone(), &mut effects);
             turns.push(RecordedTurn {
-                number: at as u64 + 1,
+                number: index as u64 + 1,
                 turn,
                 sender: "node".into(),
                 event,

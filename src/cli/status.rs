@@ -112,7 +112,7 @@ impl Command {
         if self.verbose {
             parts.extend(details::internals(status));
             let lines = process.into_iter().flat_map(|report| status_lines(report, status.now));
-            parts.extend(lines.enumerate().map(|(at, line)| (if at == 0 { "process" } else { "" }, line)));
+            parts.extend(lines.enumerate().map(|(index, line)| (if index == 0 { "process" } else { "" }, line)));
             problems.extend(status.problems.iter().map(|problem| {
                 let line = format!("{}. {} ({})", finding(problem, status), problem.hint, problem.code);
                 mark(problem.severity, style) + &printable(&line)

@@ -321,7 +321,7 @@ impl Remote {
 pub(crate) fn user() -> String {
     let host = fs::read_to_string("/proc/sys/kernel/hostname").map(|host| format!("@{}", host.trim()));
     let both = login_name() + &host.unwrap_or_default();
-    both.replace(|letter: char| !letter.is_ascii_graphic(), "?")
+    both.replace(|ch: char| !ch.is_ascii_graphic(), "?")
 }
 
 /// The user who runs this command. Under sudo, this is the invoking user.

@@ -67,7 +67,7 @@ impl FromStr for Target {
         let is_word = |word: &str, more: &str| {
             !word.is_empty()
                 && !word.starts_with('-')
-                && word.chars().all(|letter| letter.is_ascii_alphanumeric() || more.contains(letter))
+                && word.chars().all(|ch| ch.is_ascii_alphanumeric() || more.contains(ch))
         };
         if user.is_some_and(|user| !is_word(user, "-_.@+")) {
             return invalid("invalid user name");
@@ -261,11 +261,11 @@ fn quoted(word: &str) -> String {
         return word.to_owned();
     }
     let mut quoted = String::from("'");
-    for letter in word.chars() {
-        if matches!(letter, '\'' | '\\' | '!') {
-            quoted.extend(['\'', '\\', letter, '\'']);
+    for ch in word.chars() {
+        if matches!(ch, '\'' | '\\' | '!') {
+            quoted.extend(['\'', '\\', ch, '\'']);
         } else {
-            quoted.push(letter);
+            quoted.push(ch);
         }
     }
     quoted + "'"

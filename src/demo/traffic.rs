@@ -61,14 +61,14 @@ impl Kind {
 
     fn hello(self, number: u64) -> [u8; HELLO_BYTES] {
         let mut hello = [0; HELLO_BYTES];
-        hello[0] = Self::ALL.iter().find(|(_, kind)| *kind == self).map_or(0, |(letter, _)| *letter);
+        hello[0] = Self::ALL.iter().find(|(_, kind)| *kind == self).map_or(0, |(tag, _)| *tag);
         hello[8..].copy_from_slice(&number.to_be_bytes());
         hello
     }
 
     pub(super) fn from_hello(hello: [u8; HELLO_BYTES]) -> Option<(Self, u64)> {
         let (first, last) = hello.split_at(8);
-        let kind = Self::ALL.iter().find(|(letter, _)| *letter == first[0])?.1;
+        let kind = Self::ALL.iter().find(|(tag, _)| *tag == first[0])?.1;
         Some((kind, u64::from_be_bytes(last.try_into().ok()?)))
     }
 }

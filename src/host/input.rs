@@ -61,14 +61,14 @@ pub fn decode(bytes: &[u8]) -> io::Result<String> {
 
 /// Trims what copy and paste leaves around a value: spaces, line endings and zero-width characters.
 pub fn trim_pasted(text: &str) -> &str {
-    text.trim_matches(|letter: char| letter.is_whitespace() || matches!(letter, '\u{200b}' | '\u{2060}' | '\u{feff}'))
+    text.trim_matches(|ch: char| ch.is_whitespace() || matches!(ch, '\u{200b}' | '\u{2060}' | '\u{feff}'))
 }
 
 /// Normalizes a SHA-256 fingerprint to lowercase hex digits. Accepts the formats that OpenSSL and browsers display.
 pub fn fingerprint_digits(text: &str) -> String {
     let text = trim_pasted(text).to_ascii_lowercase();
     let digits = ["sha256 fingerprint=", "sha256:"].iter().find_map(|label| text.strip_prefix(label));
-    digits.unwrap_or(&text).replace(|letter: char| letter == ':' || letter.is_whitespace(), "")
+    digits.unwrap_or(&text).replace(|ch: char| ch == ':' || ch.is_whitespace(), "")
 }
 
 #[cfg(test)]

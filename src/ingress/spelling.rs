@@ -137,7 +137,7 @@ impl Spelling {
 /// dropped. Otherwise a client could hide a request's length or its own address from a case-sensitive application.
 fn is_evasive(name: &[u8]) -> bool {
     let begins = |start: &&[u8]| name.get(..start.len()).is_some_and(|beginning| beginning.eq_ignore_ascii_case(start));
-    let is_title = |word: &[u8]| word.iter().enumerate().all(|(at, letter)| letter.is_ascii_uppercase() == (at == 0));
+    let is_title = |word: &[u8]| word.iter().enumerate().all(|(index, byte)| byte.is_ascii_uppercase() == (index == 0));
     // The first letter rules out most names.
     name.first().is_some_and(|first| b"cftux".contains(&first.to_ascii_lowercase()))
         && FRAMING.iter().chain(&NODE_HEADER_PREFIXES).any(begins)

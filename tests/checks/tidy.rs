@@ -42,9 +42,9 @@ fn has_prefix(path: &str, prefixes: &[&str]) -> bool {
 
 /// Whether `word` appears in `code` as a whole word, and not as part of a longer name.
 fn contains_word(code: &str, word: &str) -> bool {
-    code.match_indices(word).any(|(at, _)| {
-        let before = code[..at].chars().next_back();
-        let after = code[at + word.len()..].chars().next();
+    code.match_indices(word).any(|(offset, _)| {
+        let before = code[..offset].chars().next_back();
+        let after = code[offset + word.len()..].chars().next();
         let starts = !word.starts_with(in_word) || !before.is_some_and(in_word);
         let ends = !word.ends_with(in_word) || !after.is_some_and(in_word);
         starts && ends
@@ -54,10 +54,10 @@ fn contains_word(code: &str, word: &str) -> bool {
 /// Whether a line refers to the crate `library`, either at the start of a path or in a `use`.
 fn names_crate(code: &str, library: &str) -> bool {
     let name = library.replace('-', "_");
-    code.match_indices(&name).any(|(at, _)| {
-        let before = code[..at].trim_end();
-        let after = &code[at + name.len()..];
-        let own = !code[..at].ends_with(in_word) && !before.ends_with("::") && !before.ends_with('.');
+    code.match_indices(&name).any(|(offset, _)| {
+        let before = code[..offset].trim_end();
+        let after = &code[offset + name.len()..];
+        let own = !code[..offset].ends_with(in_word) && !before.ends_with("::") && !before.ends_with('.');
         let used = before.ends_with("use") && (after.starts_with(';') || after.trim_start().starts_with("as "));
         own && (after.starts_with("::") || used)
     })
@@ -173,10 +173,10 @@ fn shape(source: &Source) -> Vec<Violation> {
 /// Finds context structs that expose too much to their owner.
 fn contexts(source: &Source) -> Vec<Violation> {
     let mut found = Vec::new();
-    for (at, line) in source.lines.iter().enumerate().filter(|(_, line)| !line.test && line.code.ends_with('{')) {
+    for (index, line) in source.lines.iter().enumerate().filter(|(_, line)| !line.test && line.code.ends_with('{')) {
         let Some((_, name)) = line.code.split_once("struct ") else { continue };
-        let name = name.split(|letter| !in_word(letter)).next().unwrap_or_default();
-        let body = source.lines[at + 1..].iter().take_while(|line| !line.code.starts_with('}'));
+        let name = name.split(|ch| !in_word(ch)).next().unwrap_or_default();
+        let body = source.lines[index + 1..].iter().take_while(|line| !line.code.starts_with('}'));
         let fields = body.filter(|line| line.code.contains(": ")).count();
         if name.ends_with("Context") && fields > CONTEXT_FIELDS_MAX {
             let what = format!("{name} has {fields} fields, at most {CONTEXT_FIELDS_MAX}");
@@ -190,10 +190,10 @@ fn contexts(source: &Source) -> Vec<Violation> {
 fn selects(source: &Source) -> Vec<Violation> {
     let code: String = source.lines.iter().flat_map(|line| [line.code.as_str(), "\n"]).collect();
     let mut found = Vec::new();
-    for (at, _) in code.match_indices("select!") {
-        let body = code[at + "select!".len()..].trim_start().trim_start_matches(['{', '(']).trim_start();
+    for (offset, _) in code.match_indices("select!") {
+        let body = code[offset + "select!".len()..].trim_start().trim_start_matches(['{', '(']).trim_start();
         if !body.starts_with("biased;") {
-            let line = code[..at].matches('\n').count() + 1;
+            let line = code[..offset].matches('\n').count() + 1;
             let why = "it picks a branch by chance";
             found.push(violation(source, line, "`select!` without order", why, "begin it with `biased;`"));
         }
@@ -247,7 +247,7 @@ fn renamed_exports(source: &Source) -> Vec<Violation> {
         if code.starts_with("pub use ") || (code.starts_with("pub(") && code.contains(") use ")) {
             is_export = true;
         }
-        let words: Vec<&str> = code.split(|letter| !in_word(letter)).filter(|word| !word.is_empty()).collect();
+        let words: Vec<&str> = code.split(|ch| !in_word(ch)).filter(|word| !word.is_empty()).collect();
         for window in words.windows(3) {
             let &[name, "as", alias] = window else { continue };
             // One of our crates may be re-exported under the name of its folder.

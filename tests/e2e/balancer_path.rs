@@ -157,9 +157,9 @@ fn proxy_headers_are_required_from_trusted_addresses_and_not_parsed_from_others(
     client.read_exact(&mut hello).unwrap();
     assert_eq!(&hello, b"hello");
     // An unknown command, family or version, a version 1 text header, and no header at all.
-    for (at, value) in [(12, 0x22), (12, 0x11), (13, 0x41)] {
+    for (offset, value) in [(12, 0x22), (12, 0x11), (13, 0x41)] {
         let mut bytes = proxied.encode();
-        bytes[at] = value;
+        bytes[offset] = value;
         assert_refused(balancer.rw, &bytes);
     }
     assert_refused(balancer.rw, b"PROXY TCP4 203.0.113.9 198.51.100.1 51000 3306\r\n");

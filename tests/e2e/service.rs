@@ -177,19 +177,19 @@ fn each_balancer_has_a_unit_of_its_own() {
     let folders = [format!("/srv/{ODD}"), "/srv/line\nbreak".to_owned(), "/srv/third".to_owned()];
     let names = ["", "-proxy", "-proxy-2"].map(|name| format!("postroad-database-balancer{name}"));
     let mut undo = Vec::new();
-    for (at, (folder, name)) in folders.iter().zip(&names).enumerate() {
-        let data = if at == 0 { "data = \"/srv/epochs/first\"" } else { "" };
-        let (log, home) = if at == 2 { ("~/balancer.log", "HOME=$PWD") } else { ("balancer.log", "") };
+    for (index, (folder, name)) in folders.iter().zip(&names).enumerate() {
+        let data = if index == 0 { "data = \"/srv/epochs/first\"" } else { "" };
+        let (log, home) = if index == 2 { ("~/balancer.log", "HOME=$PWD") } else { ("balancer.log", "") };
         let config = format!(
             "[proxy]\nrw = \"127.0.0.1:{}\"\nadmin = \"127.0.0.1:{}\"\nlog_file = \"{log}\"\n{data}\n\
              [monitor]\nuser = \"monitor\"\n[nodes]\ndb-1 = \"127.0.0.1:1\"\n",
-            600 + at,
-            9_000 + at
+            600 + index,
+            9_000 + index
         );
         host.write(&format!("{folder}/proxy.toml"), 0o644, config);
-        host.write(&format!("{folder}/proxy.env"), 0o600, format!("POSTROAD_PROXY_PASSWORD=word-{at}\n"));
+        host.write(&format!("{folder}/proxy.env"), 0o600, format!("POSTROAD_PROXY_PASSWORD=word-{index}\n"));
         let folder = quoted(folder);
-        let user = ["postroad", "root", "root"][at];
+        let user = ["postroad", "root", "root"][index];
         let install = format!(
             "cd {folder}; chown {user} .; {home} postroad service install --database-balancer proxy.toml --user {user}"
         );
@@ -198,7 +198,7 @@ fn each_balancer_has_a_unit_of_its_own() {
         host.run(&format!(
             "grep -q 'database balancer started' {folder}/balancer.log
              systemctl is-enabled {name}
-             grep -qz PASSWORD=word-{at} /proc/$(systemctl show --value -p MainPID {name})/environ"
+             grep -qz PASSWORD=word-{index} /proc/$(systemctl show --value -p MainPID {name})/environ"
         ));
     }
     host.run("test -n \"$(ls /srv/epochs/first)\"; ls /var/lib/postroad-balancer-proxy/lock /var/lib/postroad-balancer-proxy-2/lock");

@@ -209,7 +209,7 @@ fn locally_built_image_reaches_standbys_and_is_removed_with_workload() {
     for host in [0, 1] {
         let log = env.hosts.log(host);
         let line = log.lines().find(|line| line.contains("received an image") && line.contains("web:2")).expect(&log);
-        let digits = line.split_once("bytes").expect(line).1.split(|letter: char| !letter.is_ascii_digit());
+        let digits = line.split_once("bytes").expect(line).1.split(|ch: char| !ch.is_ascii_digit());
         let bytes: usize =
             digits.filter(|digits| !digits.is_empty()).map(|digits| digits.parse().unwrap()).next().unwrap();
         assert!(bytes < NEW_LAYER_BYTES + OVERHEAD_BYTES, "{line}");

@@ -2,7 +2,7 @@
 
 /// Returns the start of `text`, up to the end of the first sentence or clause.
 pub fn phrase(text: &str) -> &str {
-    let ends = |letter: char| matches!(letter, '"' | '\u{0}' | ';' | ',' | '(' | ')' | '`' | '|' | '>' | '\\' | '…');
+    let ends = |ch: char| matches!(ch, '"' | '\u{0}' | ';' | ',' | '(' | ')' | '`' | '|' | '>' | '\\' | '…');
     let part = text.split(ends).next().unwrap_or_default();
     let part = part.split(". ").next().unwrap_or_default().split(": ").next().unwrap_or_default();
     part.trim().trim_end_matches(['.', ':'])
@@ -25,11 +25,11 @@ fn unquoted(mut text: &str) -> String {
 
 /// The commands in a text, each without `postroad`.
 pub fn commands(text: &str) -> Vec<String> {
-    let after = text.match_indices("postroad").filter(|(at, _)| {
-        let before = text[..*at].chars().next_back();
-        before.is_none_or(|letter| !(letter.is_alphanumeric() || matches!(letter, '/' | '.' | '-' | '_' | '[')))
+    let after = text.match_indices("postroad").filter(|(offset, _)| {
+        let before = text[..*offset].chars().next_back();
+        before.is_none_or(|ch| !(ch.is_alphanumeric() || matches!(ch, '/' | '.' | '-' | '_' | '[')))
     });
-    let rest = after.map(|(at, word)| &text[at + word.len()..]);
+    let rest = after.map(|(offset, word)| &text[offset + word.len()..]);
     // A placeholder for the data directory flag may follow the binary's name, as in `postroad{data} node`.
     let rest =
         rest.map(|rest| rest.strip_prefix('{').and_then(|rest| rest.split_once('}')).map_or(rest, |parts| parts.1));

@@ -47,7 +47,7 @@ pub fn literals(root: &Path) -> Vec<(String, Option<Kind>)> {
             let before = pair[0].trim_end();
             let word = pair[1];
             let is_capitals = word.len() > 3
-                && word.starts_with(|letter: char| letter.is_ascii_uppercase())
+                && word.starts_with(|ch: char| ch.is_ascii_uppercase())
                 && !word.ends_with('_')
                 && word.bytes().all(|byte| byte.is_ascii_uppercase() || byte.is_ascii_digit() || byte == b'_');
             if is_capitals && !NO_CODES.iter().any(|end| before.ends_with(end)) && !other_words.contains(&word) {

@@ -130,14 +130,14 @@ fn test_spans(code: &str) -> Vec<std::ops::RangeInclusive<usize>> {
 
 /// Replaces comments and the contents of string and character literals with spaces. Line numbers are preserved.
 pub fn blank(text: &str) -> String {
-    let letters: Vec<char> = text.chars().collect();
+    let chars: Vec<char> = text.chars().collect();
     let mut code = String::with_capacity(text.len());
     let mut at = 0;
-    while at < letters.len() {
-        let rest = &letters[at..];
-        let previous = at.checked_sub(1).map(|before| letters[before]);
+    while at < chars.len() {
+        let rest = &chars[at..];
+        let previous = at.checked_sub(1).map(|before| chars[before]);
         let length = match rest {
-            ['/', '/', ..] => rest.iter().position(|letter| *letter == '\n').unwrap_or(rest.len()),
+            ['/', '/', ..] => rest.iter().position(|ch| *ch == '\n').unwrap_or(rest.len()),
             ['/', '*', ..] => block_comment(rest),
             ['"', ..] => quoted(rest, '"'),
             ['r', '"' | '#', ..] if !previous.is_some_and(in_word) || previous == Some('b') => raw_text(rest),
@@ -146,10 +146,10 @@ pub fn blank(text: &str) -> String {
             _ => 0,
         };
         if length == 0 {
-            code.push(letters[at]);
+            code.push(chars[at]);
             at += 1;
         } else {
-            code.extend(rest[..length].iter().map(|letter| if *letter == '\n' { '\n' } else { ' ' }));
+            code.extend(rest[..length].iter().map(|ch| if *ch == '\n' { '\n' } else { ' ' }));
             at += length;
         }
     }
@@ -157,8 +157,8 @@ pub fn blank(text: &str) -> String {
 }
 
 /// Whether a character can be part of an identifier.
-pub fn in_word(letter: char) -> bool {
-    letter.is_alphanumeric() || letter == '_'
+pub fn in_word(ch: char) -> bool {
+    ch.is_alphanumeric() || ch == '_'
 }
 
 fn block_comment(rest: &[char]) -> usize {
@@ -193,7 +193,7 @@ fn quoted(rest: &[char], quote: char) -> usize {
 
 /// The length of the raw string `r"…"` or `r#"…"#`, or 0 for a raw identifier such as `r#type`.
 fn raw_text(rest: &[char]) -> usize {
-    let hashes = rest[1..].iter().take_while(|letter| **letter == '#').count();
+    let hashes = rest[1..].iter().take_while(|ch| **ch == '#').count();
     if rest.get(1 + hashes) != Some(&'"') {
         return 0;
     }

@@ -203,9 +203,9 @@ mod tests {
     use super::*;
 
     fn group(live: &[Option<bool>]) -> ControlView {
-        let member = |(at, live): (usize, &Option<bool>)| Member {
-            id: NodeId(at as u64 + 1),
-            name: format!("c{at}"),
+        let member = |(index, live): (usize, &Option<bool>)| Member {
+            id: NodeId(index as u64 + 1),
+            name: format!("c{index}"),
             address: None,
             votes: true,
             learns: true,

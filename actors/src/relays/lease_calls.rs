@@ -147,12 +147,12 @@ async fn call(connection: Connection, batch: Vec<Request>, _place: OwnedSemaphor
 pub(super) async fn collect_responses(answers: Vec<ResponseFuture>, limit: impl Future<Output = ()>) -> Vec<Response> {
     let mut collected = vec![None; answers.len()];
     let mut awaited = JoinSet::new();
-    for (at, answer) in answers.into_iter().enumerate() {
-        awaited.spawn(async move { (at, answer.await) });
+    for (index, answer) in answers.into_iter().enumerate() {
+        awaited.spawn(async move { (index, answer.await) });
     }
     let collect = async {
-        while let Some(Ok((at, answer))) = awaited.join_next().await {
-            collected[at] = Some(answer);
+        while let Some(Ok((index, answer))) = awaited.join_next().await {
+            collected[index] = Some(answer);
         }
     };
     tokio::select! {

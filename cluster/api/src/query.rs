@@ -64,8 +64,8 @@ impl Query {
     /// Returns the encoded `path` with this query appended.
     pub fn address(&self, path: &str) -> String {
         let mut text = encode(path, true);
-        for (at, (key, value)) in self.0.iter().enumerate() {
-            text.push(if at == 0 { '?' } else { '&' });
+        for (index, (key, value)) in self.0.iter().enumerate() {
+            text.push(if index == 0 { '?' } else { '&' });
             text.extend([&encode(key, false), "=", &encode(value, false)]);
         }
         text

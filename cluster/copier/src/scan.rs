@@ -129,11 +129,11 @@ impl ScanPlan {
             let parts = found.unless_vanished(disk, rules.activity, parts(disk, &found))?.unwrap_or_default();
             let count = parts.len();
             let until = (rules.trusts)(stamp, walk.now);
-            for (at, blocks) in parts.into_iter().enumerate() {
+            for (position, blocks) in parts.into_iter().enumerate() {
                 tasks.push_back(Task {
                     found: Arc::clone(&found),
                     blocks,
-                    is_last: at + 1 == count,
+                    is_last: position + 1 == count,
                     was_trusted,
                     until,
                 });

@@ -25,9 +25,9 @@ pub(crate) struct Sources {
 impl Sources {
     pub(crate) fn new(index: &Index) -> Self {
         let mut sources = Self::default();
-        for (at, (key, entry)) in index.entries.iter().enumerate() {
+        for (position, (key, entry)) in index.entries.iter().enumerate() {
             sources.keys.push((key.clone(), entry.hashes.count()));
-            sources.blocks.extend(entry.hashes.all().map(|(number, hash)| (hash, at, number)));
+            sources.blocks.extend(entry.hashes.all().map(|(number, hash)| (hash, position, number)));
         }
         sources.blocks.stable_sort();
         sources

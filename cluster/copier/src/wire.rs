@@ -275,7 +275,7 @@ async fn read_frames(mut stream: impl AsyncRead + Unpin, clock: &dyn Clock, fram
 /// Adapts an error that the peer has sent. Its text becomes one printable line, and `Lost` becomes `Failed`, because
 /// this host's data is not lost.
 fn sanitize_peer_error(error: Error) -> Error {
-    let printable = |letter: char| if letter.is_control() { ' ' } else { letter };
+    let printable = |ch: char| if ch.is_control() { ' ' } else { ch };
     match error.map_message(|text| text.chars().take(MESSAGE_CHARS_MAX).map(printable).collect()) {
         Error::Lost(text) => Error::Failed(text),
         other => other,

@@ -278,8 +278,8 @@ fn v6(block: &[u8]) -> Header {
 /// lookup table is not needed.
 fn crc32c(bytes: &[u8], zeros: &std::ops::Range<usize>) -> u32 {
     let mut crc = u32::MAX;
-    for (at, byte) in bytes.iter().enumerate() {
-        crc ^= if zeros.contains(&at) { 0 } else { u32::from(*byte) };
+    for (index, byte) in bytes.iter().enumerate() {
+        crc ^= if zeros.contains(&index) { 0 } else { u32::from(*byte) };
         for _ in 0..8 {
             crc = if crc & 1 == 1 { (crc >> 1) ^ 0x82F6_3B78 } else { crc >> 1 };
         }

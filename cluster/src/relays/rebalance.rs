@@ -110,7 +110,7 @@ fn best(
     relays: &RelayTopology,
     loads: &BTreeMap<NodeId, (u64, u64)>,
 ) -> Option<(usize, CircuitMove)> {
-    let candidate = |(at, circuit): (usize, &CircuitLoad), to: NodeId| {
+    let candidate = |(index, circuit): (usize, &CircuitLoad), to: NodeId| {
         let (from_weight, from_flows) = *loads.get(&circuit.relay)?;
         let (to_weight, to_flows) = *loads.get(&to)?;
         let larger = (from_weight - circuit.weight()).max(to_weight + circuit.weight());
@@ -127,7 +127,7 @@ fn best(
             from_round_trip_us: relays.round_trip_us(circuit, circuit.relay),
             to_round_trip_us,
         };
-        Some(((from_weight, std::cmp::Reverse((larger, to_round_trip_us, at, to))), (at, next)))
+        Some(((from_weight, std::cmp::Reverse((larger, to_round_trip_us, index, to))), (index, next)))
     };
     let all = circuits.iter().enumerate();
     let candidates = all.flat_map(|circuit| relays.usable.iter().filter_map(move |to| candidate(circuit, *to)));
@@ -189,7 +189,7 @@ mod tests {
         #[test]
         fn plans_help(flows in vec((1_u64..5, 0_u64..200), 0..60)) {
             let circuits: Vec<CircuitLoad> =
-                flows.iter().enumerate().map(|(at, (relay, flows))| carried(at as u64, *relay, *flows)).collect();
+                flows.iter().enumerate().map(|(index, (relay, flows))| carried(index as u64, *relay, *flows)).collect();
             let near = relays(&[(1, 2), (2, 3), (3, 2), (4, 4)]);
             let moves = plan(&circuits, &near);
             assert!(moves.len() <= REBALANCE_MOVES_MAX);

@@ -83,7 +83,7 @@ impl Target {
         };
         let version = first.description.version.clone();
         let level = first.description.level;
-        for (at, archive) in archives.iter().enumerate() {
+        for (index, archive) in archives.iter().enumerate() {
             archive.check()?;
             let own = &archive.description;
             if own.version != version || own.level != level {
@@ -92,7 +92,7 @@ impl Target {
                     own.version
                 )));
             }
-            if archives[..at].iter().any(|other| other.description.architecture == own.architecture) {
+            if archives[..index].iter().any(|other| other.description.architecture == own.architecture) {
                 return Err(invalid(format!("there are two archives for {}", own.architecture)));
             }
         }

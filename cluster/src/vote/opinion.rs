@@ -54,7 +54,7 @@ pub fn opinion(probes: &[Probe], times_hidden: usize, rules: &Rules) -> Option<O
     let mut successes = 0;
     let mut run_began = Duration::ZERO;
     let mut is_claim = false;
-    for (at, probe) in probes.iter().enumerate() {
+    for (index, probe) in probes.iter().enumerate() {
         if probe.answered {
             failures = 0;
             successes += 1;
@@ -65,7 +65,7 @@ pub fn opinion(probes: &[Probe], times_hidden: usize, rules: &Rules) -> Option<O
             }
             failures += 1;
             successes = 0;
-            let run_ended = probes.get(at + 1).map_or(Duration::ZERO, |next| next.age);
+            let run_ended = probes.get(index + 1).map_or(Duration::ZERO, |next| next.age);
             is_claim |= failures >= rules.run_length && run_began.saturating_sub(run_ended) >= rules.fresh;
         }
     }

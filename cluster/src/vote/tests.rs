@@ -17,14 +17,17 @@ struct Mesh {
 impl Mesh {
     fn new(zones: &[usize]) -> Self {
         let opinions = |own| (0..zones.len()).filter(move |other| *other != own).map(|other| (other, Opinion::Reached));
-        let prober = |(at, zone): (usize, &usize)| Ballot {
-            domain: Some(at),
+        let prober = |(index, zone): (usize, &usize)| Ballot {
+            domain: Some(index),
             zone: Some(*zone),
-            opinions: opinions(at).collect(),
+            opinions: opinions(index).collect(),
             ..Ballot::default()
         };
-        let subject =
-            |(at, zone): (usize, &usize)| Subject { related: [at].into(), zone: Some(*zone), ..Subject::default() };
+        let subject = |(index, zone): (usize, &usize)| Subject {
+            related: [index].into(),
+            zone: Some(*zone),
+            ..Subject::default()
+        };
         Self {
             probers: zones.iter().enumerate().map(prober).collect(),
             subjects: zones.iter().enumerate().map(subject).collect(),
@@ -54,7 +57,7 @@ impl Mesh {
 
     fn hidden(&self) -> Vec<usize> {
         let findings = self.judge().findings.into_iter().enumerate();
-        findings.filter(|(_, finding)| finding.verdict.is_some()).map(|(at, _)| at).collect()
+        findings.filter(|(_, finding)| finding.verdict.is_some()).map(|(index, _)| index).collect()
     }
 }
 

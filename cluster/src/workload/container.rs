@@ -148,7 +148,7 @@ impl PinnedImage {
     pub fn is_reference(text: &str) -> bool {
         (1..=IMAGE_NAME_BYTES_MAX).contains(&text.len())
             && text.starts_with(|first: char| first.is_ascii_alphanumeric() || first == '[')
-            && text.chars().all(|letter| letter.is_ascii_alphanumeric() || "._-/:@[]".contains(letter))
+            && text.chars().all(|ch| ch.is_ascii_alphanumeric() || "._-/:@[]".contains(ch))
     }
 
     /// Whether the names are safe to use in an engine request and the digests are complete.
@@ -182,8 +182,8 @@ fn is_hash(text: &str) -> bool {
 pub fn is_engine_name(text: &str) -> bool {
     (1..=SERVICE_BYTES_MAX).contains(&text.len())
         && !text.starts_with('-')
-        && text.chars().any(|letter| letter.is_ascii_alphanumeric())
-        && text.chars().all(|letter| letter.is_ascii_alphanumeric() || "._-".contains(letter))
+        && text.chars().any(|ch| ch.is_ascii_alphanumeric())
+        && text.chars().all(|ch| ch.is_ascii_alphanumeric() || "._-".contains(ch))
 }
 
 /// The status of the container engine that a host is configured to use.

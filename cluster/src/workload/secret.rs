@@ -110,7 +110,7 @@ impl SecretTarget {
         may_begin
             && self.service().is_none_or(is_engine_name)
             && (1..=TARGET_BYTES_MAX).contains(&name.len())
-            && name.chars().all(|letter| letter.is_ascii_alphanumeric() || signs.contains(letter))
+            && name.chars().all(|ch| ch.is_ascii_alphanumeric() || signs.contains(ch))
     }
 }
 

@@ -408,7 +408,7 @@ fn workloads(golden: &mut Golden) {
         Change::StopProved { last: Some(NodeId(3)) },
     ];
     let steps = steps.into_iter().enumerate();
-    let steps = steps.map(|(at, change)| (name(&format!("api-{at}")), Step { revision: 9, change })).collect();
+    let steps = steps.map(|(index, change)| (name(&format!("api-{index}")), Step { revision: 9, change })).collect();
     let actions = [
         ("add", WorkloadAction::Put { name: name("api"), spec: Box::new(spec.clone()), changed: None }),
         ("set", WorkloadAction::Put { name: name("api"), spec: Box::new(spec.clone()), changed: Some(Version(9)) }),
@@ -475,7 +475,7 @@ fn several_replicas(golden: &mut Golden, mut record: WorkloadRecord) {
     ];
     let leased = Step { revision: 9, change: Change::Leased(Some(NodeId(3))) };
     let steps = steps.into_iter().enumerate();
-    let steps = steps.map(|(at, change)| (name(&format!("api-{at}")), Step { revision: 9, change })).collect();
+    let steps = steps.map(|(index, change)| (name(&format!("api-{index}")), Step { revision: 9, change })).collect();
     let actions = [
         ("describe", describe(None)),
         ("describe.changed", describe(Some(Version(9)))),
@@ -570,7 +570,7 @@ fn containers(golden: &mut Golden, mut record: WorkloadRecord) {
         Change::Rollout(RolloutStep::Prepared),
         Change::Rollout(RolloutStep::Unprepared { node, reason: text("denied") }),
     ];
-    let step = |(at, change)| (name(&format!("api-{at}")), Step { revision: 9, change });
+    let step = |(index, change)| (name(&format!("api-{index}")), Step { revision: 9, change });
     let define = WorkloadAction::Define {
         name: name("api"),
         spec: Box::new(record.spec.clone()),
@@ -627,7 +627,7 @@ fn rollouts(golden: &mut Golden, mut record: WorkloadRecord) {
         RolloutStep::Stalled { node: None, reason: reason.clone() },
         RolloutStep::Finished,
     ];
-    let step = |(at, step)| (name(&format!("api-{at}")), Step { revision: 9, change: Change::Rollout(step) });
+    let step = |(index, step)| (name(&format!("api-{index}")), Step { revision: 9, change: Change::Rollout(step) });
     let actions = [
         ("plan.rollout", WorkloadAction::Plan { steps: steps.into_iter().enumerate().map(step).collect() }),
         ("rollback", WorkloadAction::Rollback { name: name("api"), revision: 1 }),

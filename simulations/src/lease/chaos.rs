@@ -99,8 +99,8 @@ impl Chaos {
             disk: None,
             disk_busy_until: 0,
         };
-        let node = |(at, id): (usize, &NodeId)| NodeProcess {
-            machine: if together && at == 0 { 0 } else { RELAYS + at },
+        let node = |(index, id): (usize, &NodeId)| NodeProcess {
+            machine: if together && index == 0 { 0 } else { RELAYS + index },
             id: *id,
             agent: None,
             run: 0,

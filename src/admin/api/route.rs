@@ -144,9 +144,9 @@ mod tests {
     #[test]
     fn routes_do_not_overlap() {
         let routes: Vec<&Route> = ROUTES.iter().copied().flatten().collect();
-        for (at, one) in routes.iter().enumerate() {
+        for (index, one) in routes.iter().enumerate() {
             let parts: Vec<&str> = one.pattern.path.split('/').collect();
-            for other in routes[at + 1..].iter().filter(|other| other.pattern.method == one.pattern.method) {
+            for other in routes[index + 1..].iter().filter(|other| other.pattern.method == one.pattern.method) {
                 let others: Vec<&str> = other.pattern.path.split('/').collect();
                 assert!(
                     !meet(&parts, &others),

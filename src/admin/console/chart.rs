@@ -22,11 +22,11 @@ pub fn sparkline(stats: &[u32], what: &str) -> Markup {
     let width = SPARK_WIDTH as f64;
     let height = SPARK_HEIGHT as f64;
     let mut line = String::new();
-    for (at, figure) in stats.iter().enumerate() {
-        let x = at as f64 * width / last as f64;
+    for (index, figure) in stats.iter().enumerate() {
+        let x = index as f64 * width / last as f64;
         let y = height - 1.0 - f64::from(*figure) * (height - 2.5) / f64::from(max.max(1));
         // Writing to a String cannot fail.
-        let _ = write!(line, "{}{x:.0},{y:.1}", if at == 0 { "M" } else { "L" });
+        let _ = write!(line, "{}{x:.0},{y:.1}", if index == 0 { "M" } else { "L" });
     }
     let quiet = if max == 0 { " quiet" } else { "" };
     PreEscaped(format!(

@@ -61,8 +61,8 @@ mod tests {
 
     #[test]
     fn page_paths_and_keys_are_unique_and_digit_keys_are_consecutive() {
-        for (at, page) in PAGES.iter().enumerate() {
-            for other in &PAGES[at + 1..] {
+        for (index, page) in PAGES.iter().enumerate() {
+            for other in &PAGES[index + 1..] {
                 assert!(!page.is_at(other.path) && !other.is_at(page.path), "{} and {}", page.path, other.path);
                 assert!(page.key.is_none() || page.key != other.key, "{} and {}", page.path, other.path);
                 assert!(page.terminal_key.is_none() || page.terminal_key != other.terminal_key, "{}", page.path);

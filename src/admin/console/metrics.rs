@@ -338,11 +338,11 @@ mod tests {
             + &postroad_host::output::media::metrics(&media);
         let mut families = std::collections::BTreeSet::new();
         let lines: Vec<&str> = text.lines().collect();
-        for (at, line) in lines.iter().enumerate().filter(|(_, line)| line.starts_with("# HELP ")) {
+        for (index, line) in lines.iter().enumerate().filter(|(_, line)| line.starts_with("# HELP ")) {
             let mut words = line.split(' ').skip(2);
             let name = words.next().unwrap();
             assert!(words.next().is_some() && line.ends_with('.'), "{line}");
-            let kind = lines[at + 1].strip_prefix(&format!("# TYPE {name} ")).unwrap_or_else(|| panic!("{line}"));
+            let kind = lines[index + 1].strip_prefix(&format!("# TYPE {name} ")).unwrap_or_else(|| panic!("{line}"));
             assert!(families.insert(name), "{name} twice");
             assert!(
                 name.starts_with("postroad_") && name.bytes().all(|byte| byte.is_ascii_lowercase() || byte == b'_'),

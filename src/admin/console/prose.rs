@@ -7,8 +7,8 @@ use postroad_host::output::table::COLUMNS_MAX;
 /// the other lines are indented to match. A command is never split, because people copy it.
 pub fn wrap(mark: &str, text: &str) -> Vec<String> {
     // Every style escape sequence ends with `m`.
-    let shown = |(at, part): (usize, &str)| {
-        if at == 0 { part } else { part.split_once('m').map_or("", |halves| halves.1) }.chars().count()
+    let shown = |(index, part): (usize, &str)| {
+        if index == 0 { part } else { part.split_once('m').map_or("", |halves| halves.1) }.chars().count()
     };
     let indent: usize = mark.split('\x1b').enumerate().map(shown).sum();
     let mut lines = Vec::new();

@@ -290,11 +290,11 @@ struct Causes<'a> {
 impl<'a> Causes<'a> {
     fn new(steps: &'a [TraceSpan]) -> Self {
         let mut causes = Self { steps, by_place: BTreeMap::new(), by_node: BTreeMap::new(), proposals: Vec::new() };
-        for (at, step) in steps.iter().enumerate() {
-            causes.by_place.entry((&step.node, &step.place)).or_default().push(at);
-            causes.by_node.entry(&step.node).or_default().push(at);
+        for (index, step) in steps.iter().enumerate() {
+            causes.by_place.entry((&step.node, &step.place)).or_default().push(index);
+            causes.by_node.entry(&step.node).or_default().push(index);
             if step.is_proposal() {
-                causes.proposals.push(at);
+                causes.proposals.push(index);
             }
         }
         causes

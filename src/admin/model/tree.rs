@@ -142,7 +142,7 @@ pub fn tree(node: &str, rows: &[ActorRow], query: &Query, history: impl Fn(&str)
     let mut found = 0;
     for row in rows.iter().filter(|row| hit(row)) {
         found += 1;
-        above.extend(row.path.match_indices('/').map(|(at, _)| &row.path[..at]));
+        above.extend(row.path.match_indices('/').map(|(offset, _)| &row.path[..offset]));
     }
     let sums = sums(rows);
     let mut branches = Vec::new();
@@ -161,7 +161,7 @@ pub fn tree(node: &str, rows: &[ActorRow], query: &Query, history: impl Fn(&str)
             }
         };
         let shown = if words.is_empty() {
-            row.path.match_indices('/').enumerate().all(|(level, (at, _))| is_open(&row.path[..at], level))
+            row.path.match_indices('/').enumerate().all(|(level, (offset, _))| is_open(&row.path[..offset], level))
         } else {
             hit(row) || above.contains(&*row.path)
         };
@@ -200,8 +200,8 @@ fn sums(rows: &[ActorRow]) -> BTreeMap<&str, BranchTotals> {
     let mut sums: BTreeMap<&str, BranchTotals> = BTreeMap::new();
     for row in rows {
         let condition = condition(row);
-        for (at, _) in row.path.match_indices('/') {
-            let sum = sums.entry(&row.path[..at]).or_default();
+        for (offset, _) in row.path.match_indices('/') {
+            let sum = sums.entry(&row.path[..offset]).or_default();
             sum.below += 1;
             sum.depth += row.depth;
             sum.rate += row.rate;

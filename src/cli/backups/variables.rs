@@ -103,13 +103,12 @@ fn from_csv(text: &str) -> Option<String> {
 
 /// Detects a likely copy-and-paste mistake in a value. A real password could look the same, so this is only a warning.
 fn detect_paste_mistake(value: &str) -> Option<&'static str> {
-    let is_invisible = |letter: char| {
-        (letter.is_whitespace() && !letter.is_ascii())
-            || matches!(letter, '\u{200b}'..='\u{200f}' | '\u{2060}' | '\u{feff}')
+    let is_invisible = |ch: char| {
+        (ch.is_whitespace() && !ch.is_ascii()) || matches!(ch, '\u{200b}'..='\u{200f}' | '\u{2060}' | '\u{feff}')
     };
     let is_assignment = |word: &str| {
         word.split_once('=').is_some_and(|(name, _)| {
-            !name.is_empty() && name.bytes().all(|letter| matches!(letter, b'A'..=b'Z' | b'0'..=b'9' | b'_'))
+            !name.is_empty() && name.bytes().all(|byte| matches!(byte, b'A'..=b'Z' | b'0'..=b'9' | b'_'))
         })
     };
     // If a quoted value is followed by a second assignment, parsing removes the quotes and the space after them.

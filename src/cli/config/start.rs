@@ -171,11 +171,11 @@ fn ports(loaded: &Loaded, balancers: &[(String, SocketAddr)], warnings: &mut Vec
     let used: Vec<_> =
         own.chain(balancers.iter().map(|(key, address)| (key.as_str(), *address, true, false))).collect();
     let is_chosen = |key: &str| is_set(loaded, key) || balancers.iter().any(|(known, _)| known == key);
-    for (at, &(key, address, tcp, udp)) in used.iter().enumerate() {
+    for (index, &(key, address, tcp, udp)) in used.iter().enumerate() {
         if is_chosen(key) && is_foreign(address) {
             warnings.push(format!("{key} is {address}, which is not currently an address of this host"));
         }
-        for &(other_key, other, other_tcp, other_udp) in &used[..at] {
+        for &(other_key, other, other_tcp, other_udp) in &used[..index] {
             if ((tcp && other_tcp) || (udp && other_udp)) && collide(address, other) {
                 let message = format!("{key} ({address}) conflicts with {other_key} ({other})");
                 // A default address may be unused. For example, only relays listen on `listen.relay`.

@@ -38,7 +38,7 @@ use crate::cli::{Context, connect, context::route::Hosts};
 const CONNECTIONS_MAX: usize = 32;
 
 /// The maximum length of a name.
-const NAME_LETTERS_MAX: usize = 63;
+const NAME_CHARS_MAX: usize = 63;
 
 fn failed(error: &io::Error) -> Failure {
     Failure::failed("CONSOLE_SOCKET", format!("could not serve the console: {error}"))
@@ -164,9 +164,8 @@ async fn forward(listener: TcpListener, remote: Arc<Remote>, style: Style) -> io
 
 /// Converts a login name to a name for the audit log, which allows fewer characters.
 fn operator_name(login: &str) -> Name {
-    let letters = login.chars().take(NAME_LETTERS_MAX);
-    let name: String =
-        letters.map(|letter| if letter.is_ascii_alphanumeric() { letter.to_ascii_lowercase() } else { '-' }).collect();
+    let chars = login.chars().take(NAME_CHARS_MAX);
+    let name: String = chars.map(|ch| if ch.is_ascii_alphanumeric() { ch.to_ascii_lowercase() } else { '-' }).collect();
     name.trim_matches('-').parse().unwrap_or_else(|_| "operator".parse().expect("valid name"))
 }
 

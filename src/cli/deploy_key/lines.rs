@@ -142,13 +142,13 @@ fn split_options(line: &str) -> Option<(Vec<&str>, &str)> {
     let mut options = Vec::new();
     let mut start = 0;
     let mut is_quoted = false;
-    for (position, letter) in line.char_indices() {
-        if letter == '"' && !line[..position].ends_with('\\') {
+    for (position, ch) in line.char_indices() {
+        if ch == '"' && !line[..position].ends_with('\\') {
             is_quoted = !is_quoted;
-        } else if !is_quoted && letter == ',' {
+        } else if !is_quoted && ch == ',' {
             options.push(&line[start..position]);
             start = position + 1;
-        } else if !is_quoted && BLANKS.contains(&letter) {
+        } else if !is_quoted && BLANKS.contains(&ch) {
             options.push(&line[start..position]);
             return Some((options, &line[position..]));
         }

@@ -26,8 +26,7 @@ impl Flags {
         let mut parts = text.split(PROGRAM);
         let mut text = parts.next().unwrap_or_default().to_owned();
         for part in parts {
-            let words: Vec<&str> =
-                part.split(|letter: char| !letter.is_ascii_lowercase() && letter != '-').take(3).collect();
+            let words: Vec<&str> = part.split(|ch: char| !ch.is_ascii_lowercase() && ch != '-').take(3).collect();
             let reach = (1..=words.len()).rev().find_map(|count| of(&words[..count].join(" ")));
             let is_word = text.is_empty() || text.ends_with(char::is_whitespace);
             let flags = match (reach.filter(|_| is_word), &self.node) {

@@ -122,7 +122,7 @@ pub(super) fn unit_of_balancer(units: &Path, config: &Path) -> String {
     }
     let stem = config.file_stem().unwrap_or_default().to_string_lossy().to_ascii_lowercase();
     let stem: String =
-        stem.chars().map(|letter| if letter.is_ascii_alphanumeric() { letter } else { '-' }).take(STEM_MAX).collect();
+        stem.chars().map(|ch| if ch.is_ascii_alphanumeric() { ch } else { '-' }).take(STEM_MAX).collect();
     let stem = Some(stem.trim_matches('-')).filter(|stem| stem.parse::<Name>().is_ok()).unwrap_or("other");
     let mut name = FIRST_BALANCER.to_owned();
     let mut number = 0;

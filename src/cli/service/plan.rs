@@ -36,7 +36,7 @@ pub(super) struct Plan {
 impl Plan {
     fn new(name: &str, user: &str, installed: &Installed) -> Result<Self, Failure> {
         let program = paths::program()?;
-        if program.to_string_lossy().contains(|letter: char| letter.is_ascii_control() || "\"'\\".contains(letter)) {
+        if program.to_string_lossy().contains(|ch: char| ch.is_ascii_control() || "\"'\\".contains(ch)) {
             let message = "systemd cannot run a binary whose path contains a quote, a backslash or a control character";
             return Err(
                 Failure::failed("SERVICE_FAILED", message).hint("Copy it to /usr/local/bin, and run it from there")

@@ -21,12 +21,12 @@ pub(super) fn argument(text: &str) -> String {
 /// Escapes the value of `EnvironmentFile=`. It is an unquoted glob, so control characters are replaced with a wildcard.
 pub(super) fn pattern(text: &str) -> String {
     let mut pattern = String::new();
-    for letter in text.chars() {
-        match letter {
-            '*' | '?' | '[' | ']' | '{' | '}' | '\\' => pattern.extend(['\\', letter]),
+    for ch in text.chars() {
+        match ch {
+            '*' | '?' | '[' | ']' | '{' | '}' | '\\' => pattern.extend(['\\', ch]),
             '%' => pattern.push_str("%%"),
-            _ if letter.is_ascii_control() => pattern.push('?'),
-            _ => pattern.push(letter),
+            _ if ch.is_ascii_control() => pattern.push('?'),
+            _ => pattern.push(ch),
         }
     }
     pattern
@@ -38,11 +38,11 @@ fn escape(text: &str) -> String {
 
 fn escape_controls(text: &str) -> String {
     let mut escaped = String::new();
-    for letter in text.chars() {
-        if letter.is_ascii_control() {
-            let _ = write!(escaped, "\\x{:02x}", u32::from(letter));
+    for ch in text.chars() {
+        if ch.is_ascii_control() {
+            let _ = write!(escaped, "\\x{:02x}", u32::from(ch));
         } else {
-            escaped.push(letter);
+            escaped.push(ch);
         }
     }
     escaped
@@ -57,19 +57,19 @@ pub(super) fn words(value: &str, doubled: &[char]) -> Vec<String> {
     let mut words = Vec::new();
     let mut word = String::new();
     let mut is_quoted = false;
-    let mut letters = value.chars().peekable();
-    while let Some(letter) = letters.next() {
-        match letter {
+    let mut chars = value.chars().peekable();
+    while let Some(ch) = chars.next() {
+        match ch {
             '"' => is_quoted = !is_quoted,
             ' ' if !is_quoted => words.push(std::mem::take(&mut word)),
-            '\\' if letters.next_if_eq(&'x').is_some() => {
-                let digits: String = letters.by_ref().take(2).collect();
+            '\\' if chars.next_if_eq(&'x').is_some() => {
+                let digits: String = chars.by_ref().take(2).collect();
                 word.extend(u8::from_str_radix(&digits, 16).ok().map(char::from));
             }
-            '\\' => word.extend(letters.next()),
+            '\\' => word.extend(chars.next()),
             _ => {
-                letters.next_if(|next| *next == letter && doubled.contains(next));
-                word.push(letter);
+                chars.next_if(|next| *next == ch && doubled.contains(next));
+                word.push(ch);
             }
         }
     }

@@ -295,7 +295,7 @@ TimeoutStopSec=65min
 
 /// Returns the path, or its nearest ancestor that can be written in a unit's path list.
 pub(super) fn nearest_listable_path(path: &Path) -> &Path {
-    let is_plain = |path: &&Path| !path.to_string_lossy().contains(|letter: char| letter.is_ascii_control());
+    let is_plain = |path: &&Path| !path.to_string_lossy().contains(|ch: char| ch.is_ascii_control());
     path.ancestors().find(is_plain).unwrap_or(path)
 }
 

@@ -65,7 +65,7 @@ impl Facts {
     /// Returns the first two numbers in a string such as `Docker version 20.10.24`.
     pub(super) fn version(&self, key: &str) -> Option<(u32, u32)> {
         let text = self.text(key);
-        let mut numbers = text.split(|letter: char| !letter.is_ascii_digit()).filter_map(|digits| digits.parse().ok());
+        let mut numbers = text.split(|ch: char| !ch.is_ascii_digit()).filter_map(|digits| digits.parse().ok());
         Some((numbers.next()?, numbers.next().unwrap_or(0)))
     }
 

@@ -23,8 +23,8 @@ fn iptables_tools(facts: &Facts) -> Vec<&'static str> {
 /// shell metacharacters.
 fn nftables_chains(facts: &Facts) -> Vec<&str> {
     let is_plain = |word: &str| {
-        word.starts_with(|letter: char| letter.is_ascii_alphabetic())
-            && word.chars().all(|letter| letter.is_ascii_alphanumeric() || "-_.".contains(letter))
+        word.starts_with(|ch: char| ch.is_ascii_alphabetic())
+            && word.chars().all(|ch| ch.is_ascii_alphanumeric() || "-_.".contains(ch))
     };
     facts.all("nftables").filter(|chain| chain.split(' ').count() == 3 && chain.split(' ').all(is_plain)).collect()
 }

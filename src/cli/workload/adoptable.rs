@@ -105,8 +105,7 @@ fn distinct<'a>(texts: impl Iterator<Item = &'a String>) -> Vec<String> {
 
 /// Derives a valid, unused workload name from the engine's name. Returns `None` if that has no letters or digits.
 fn free_name(name: &str, taken: &[&str]) -> Option<Name> {
-    let words: Vec<&str> =
-        name.split(|letter: char| !letter.is_ascii_alphanumeric()).filter(|word| !word.is_empty()).collect();
+    let words: Vec<&str> = name.split(|ch: char| !ch.is_ascii_alphanumeric()).filter(|word| !word.is_empty()).collect();
     let mut joined = words.join("-").to_ascii_lowercase();
     joined.truncate(STEM_BYTES_MAX);
     let stem = joined.trim_end_matches('-');

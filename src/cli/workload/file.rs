@@ -290,7 +290,7 @@ mod tests {
 
     /// Uncomments a key in the example file.
     fn uncommented(line: &str) -> String {
-        let key = line.strip_prefix('#').filter(|rest| rest.starts_with(|letter: char| letter.is_ascii_alphabetic()));
+        let key = line.strip_prefix('#').filter(|rest| rest.starts_with(|ch: char| ch.is_ascii_alphabetic()));
         format!("{}\n", key.unwrap_or(line))
     }
 }

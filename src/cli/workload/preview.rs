@@ -94,7 +94,7 @@ pub(super) fn check(
 fn name_by_directory(file: &Path) -> Result<Name, Failure> {
     let file = std::path::absolute(file).unwrap_or_default();
     let directory = file.parent().and_then(Path::file_name).unwrap_or_default().to_string_lossy().to_lowercase();
-    let name = directory.replace(|letter: char| !letter.is_ascii_alphanumeric(), "-");
+    let name = directory.replace(|ch: char| !ch.is_ascii_alphanumeric(), "-");
     name.trim_matches('-').parse().map_err(|_| {
         Failure::usage("cannot derive a workload name from the project's directory")
             .hint("Specify a name: postroad workload check NAME --compose FILE")

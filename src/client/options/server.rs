@@ -231,7 +231,7 @@ fn parse_name(text: &str) -> Result<Name, String> {
 
 fn host_name(text: &str) -> Result<&str, String> {
     let name = trim_pasted(text);
-    if name.contains(|letter: char| letter == '/' || letter.is_whitespace()) {
+    if name.contains(|ch: char| ch == '/' || ch.is_whitespace()) {
         return Err("expected only a host name, such as web.example.com".to_owned());
     }
     Ok(name)

@@ -118,8 +118,8 @@ fn pasted_cause(line: &str) -> Option<String> {
     if line.trim_start().starts_with("```") {
         return Some("remove this line, which is a Markdown code fence".to_owned());
     }
-    line.chars().zip(1_usize..).find_map(|(letter, column)| {
-        let (what, step) = match letter {
+    line.chars().zip(1_usize..).find_map(|(ch, column)| {
+        let (what, step) = match ch {
             '\u{a0}' | '\u{202f}' => ("a no-break space", "replace it with a plain space"),
             '\u{2000}'..='\u{200a}' | '\u{3000}' => ("a typographic space", "replace it with a plain space"),
             '\u{200b}'..='\u{200f}' | '\u{2060}' => ("an invisible character", "remove it"),

@@ -20,12 +20,13 @@ pub(super) fn masked(line: &str, span: &Range<usize>, shown: Visibility) -> Stri
     let before_comment = line.get(..span.end).filter(|_| line[span.end..].trim_start().starts_with('#'));
     let line = before_comment.filter(|_| shown == Visibility::Span && !span.is_empty()).unwrap_or(line);
     let key_end = key_end(line);
-    let is_shown =
-        |at: usize| at < key_end || shown == Visibility::Line || (shown == Visibility::Span && span.contains(&at));
+    let is_shown = |offset: usize| {
+        offset < key_end || shown == Visibility::Line || (shown == Visibility::Span && span.contains(&offset))
+    };
     let harmless = without_credentials(line);
-    let cover = |((at, letter), harmless): ((usize, char), char)| match letter {
-        _ if letter == ' ' || letter.is_control() => ' ',
-        _ if is_shown(at) => harmless,
+    let cover = |((offset, ch), harmless): ((usize, char), char)| match ch {
+        _ if ch == ' ' || ch.is_control() => ' ',
+        _ if is_shown(offset) => harmless,
         _ => '*',
     };
     line.char_indices().zip(harmless.chars()).map(cover).collect()
@@ -39,7 +40,7 @@ pub(super) fn only_key(line: &str) -> Option<&str> {
 
 /// Returns the offset after a section header, or after a key and its `=`.
 fn key_end(line: &str) -> usize {
-    let is_name = |text: &str| text.chars().all(|letter| letter.is_alphanumeric() || "_-./\"'[]".contains(letter));
+    let is_name = |text: &str| text.chars().all(|ch| ch.is_alphanumeric() || "_-./\"'[]".contains(ch));
     match line.split_once('=') {
         // Base64 ends in `=` too.
         Some((key, value)) if is_name(key.trim()) && !value.trim().trim_matches('=').is_empty() => key.len() + 1,
@@ -68,6 +69,6 @@ fn without_credentials(text: &str) -> String {
     let end = text.trim_end_matches(['"', '\'']).len();
     let rest = path.into_iter().chain(password).min().unwrap_or(end)..end;
     text.char_indices()
-        .map(|(at, letter)| if account.contains(&at) || rest.contains(&at) { '*' } else { letter })
+        .map(|(offset, ch)| if account.contains(&offset) || rest.contains(&offset) { '*' } else { ch })
         .collect()
 }

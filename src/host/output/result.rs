@@ -104,11 +104,11 @@ fn for_stdout(text: &str) -> Cow<'_, str> {
 /// JSON only requires escaping the first 32 control characters. This escapes the rest too, without changing any value.
 fn safe_json(value: &Value) -> String {
     let mut json = String::new();
-    for letter in value.to_string().chars() {
-        if matches!(printable(letter.encode_utf8(&mut [0; 4])), Cow::Borrowed(_)) {
-            json.push(letter);
+    for ch in value.to_string().chars() {
+        if matches!(printable(ch.encode_utf8(&mut [0; 4])), Cow::Borrowed(_)) {
+            json.push(ch);
         } else {
-            let _ = write!(json, "\\u{:04x}", u32::from(letter));
+            let _ = write!(json, "\\u{:04x}", u32::from(ch));
         }
     }
     json

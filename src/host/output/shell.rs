@@ -24,7 +24,7 @@ mod tests {
     fn quoted_text_round_trips_through_a_shell() {
         let read_back = |shell: &str, text: &[u8]| {
             let word = quoted(OsStr::from_bytes(text));
-            assert!(word.chars().all(|letter| letter == '\n' || !letter.is_control()), "{word:?}");
+            assert!(word.chars().all(|ch| ch == '\n' || !ch.is_control()), "{word:?}");
             let output = Command::new(shell).args(["-c", &format!("printf '<%s>' {word}")]).output().unwrap();
             assert_eq!(output.stdout, [b"<", text, b">"].concat(), "{word}");
         };

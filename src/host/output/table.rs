@@ -70,7 +70,7 @@ impl Table {
 
     fn render_at(&self, width: Width, style: Style) -> String {
         let lines = self.lines(width).into_iter().enumerate();
-        lines.map(|(at, line)| if at == 0 { style.heading(line) } else { line } + "\n").collect()
+        lines.map(|(index, line)| if index == 0 { style.heading(line) } else { line } + "\n").collect()
     }
 
     /// The heading and then each row. Cells that are too wide end with `…`.
@@ -116,7 +116,7 @@ fn truncate(cell: &str, width: usize) -> String {
     if cell.width() <= width {
         return cell.to_owned();
     }
-    let ends: Vec<usize> = cell.char_indices().map(|(at, _)| at).collect();
+    let ends: Vec<usize> = cell.char_indices().map(|(offset, _)| offset).collect();
     let fitting = ends.partition_point(|end| cell[..*end].width() < width);
     format!("{}…", &cell[..ends[fitting.saturating_sub(1)]])
 }

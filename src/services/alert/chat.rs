@@ -37,17 +37,17 @@ pub(super) fn json(body: &Value) -> Payload {
 }
 
 pub(super) fn slack(outgoing: &OutgoingAlert) -> Payload {
-    let text = escape_and_truncate(&render::text(outgoing), SLACK_BYTES_MAX, |letter| match letter {
+    let text = escape_and_truncate(&render::text(outgoing), SLACK_BYTES_MAX, |ch| match ch {
         '&' => "&amp;".to_owned(),
         '<' => "&lt;".to_owned(),
         '>' => "&gt;".to_owned(),
-        letter => letter.to_string(),
+        ch => ch.to_string(),
     });
     json(&json!({ "text": text, "mrkdwn": false, "unfurl_links": false, "unfurl_media": false }))
 }
 
 pub(super) fn discord(outgoing: &OutgoingAlert) -> Payload {
-    let escaped = |letter| if r"\*_~`|[]<>#".contains(letter) { format!("\\{letter}") } else { String::from(letter) };
+    let escaped = |ch| if r"\*_~`|[]<>#".contains(ch) { format!("\\{ch}") } else { String::from(ch) };
     let content = escape_and_truncate(&render::text(outgoing), DISCORD_BYTES_MAX, escaped);
     json(&json!({ "content": content, "allowed_mentions": { "parse": [] }, "flags": SUPPRESS_EMBEDS }))
 }
@@ -95,8 +95,8 @@ pub(super) fn ntfy(outgoing: &OutgoingAlert) -> Payload {
 fn escape_and_truncate(text: &str, bytes_max: usize, escape: impl Fn(char) -> String) -> String {
     let mut escaped = String::new();
     let mut fitting = 0;
-    for letter in text.chars() {
-        escaped.push_str(&escape(letter));
+    for ch in text.chars() {
+        escaped.push_str(&escape(ch));
         if escaped.len() + TRUNCATION_MARK.len() <= bytes_max {
             fitting = escaped.len();
         } else if escaped.len() > bytes_max {
@@ -141,8 +141,8 @@ mod tests {
 
     #[test]
     fn long_message_is_truncated_and_marked_for_each_service() {
-        for letter in ["&", "_", "\"", "🔥"] {
-            let outgoing = saying(&letter.repeat(600));
+        for symbol in ["&", "_", "\"", "🔥"] {
+            let outgoing = saying(&symbol.repeat(600));
             let text = |payload: Payload, field: &str| read(&payload)[field].as_str().unwrap().to_owned();
             let texts = [
                 (text(slack(&outgoing), "text"), 4_000),
@@ -150,13 +150,10 @@ mod tests {
                 (ntfy(&outgoing).body, 4_095),
             ];
             for (text, limit) in texts {
-                assert!(text.len() <= limit && text.ends_with(TRUNCATION_MARK), "{letter}: {} of {limit}", text.len());
+                assert!(text.len() <= limit && text.ends_with(TRUNCATION_MARK), "{symbol}: {} of {limit}", text.len());
             }
             assert!(teams(&outgoing).body.len() < 28_000 && ntfy(&outgoing).headers[1].1.len() < 1_000);
         }
-        assert_eq!(
-            escape_and_truncate("a&", 6, |letter| if letter == '&' { "&amp;".into() } else { letter.into() }),
-            "a&amp;"
-        );
+        assert_eq!(escape_and_truncate("a&", 6, |ch| if ch == '&' { "&amp;".into() } else { ch.into() }), "a&amp;");
     }
 }

@@ -23,7 +23,7 @@ pub(super) async fn run(config: &Alert, outgoing: &OutgoingAlert) -> Result<(), 
         let lengths = outgoing.message.items.iter().map(|item| {
             item.problem.message.len() + item.problem.hint.len() + render::consequences(&item.problem).concat().len()
         });
-        let longest = lengths.enumerate().max_by_key(|(_, length)| *length).map_or(0, |(at, _)| at);
+        let longest = lengths.enumerate().max_by_key(|(_, length)| *length).map_or(0, |(index, _)| index);
         outgoing.message.items.remove(longest);
     }
     let json = render::json(&outgoing).to_string();

@@ -82,7 +82,7 @@ fn name(start: &str) -> Option<&str> {
     let name = start.strip_prefix("export").filter(|rest| rest.starts_with(BLANKS) && !rest.trim().is_empty());
     let name = name.unwrap_or(start).trim_matches(BLANKS);
     let is_valid = name.starts_with(|first: char| !first.is_ascii_digit())
-        && name.chars().all(|letter| letter.is_ascii_alphanumeric() || letter == '_');
+        && name.chars().all(|ch| ch.is_ascii_alphanumeric() || ch == '_');
     is_valid.then_some(name)
 }
 
@@ -95,14 +95,14 @@ struct Reader<'a> {
 
 impl Reader<'_> {
     fn take(&mut self) -> Option<char> {
-        let letter = self.rest.next()?;
-        self.line += usize::from(letter == '\n');
-        Some(letter)
+        let ch = self.rest.next()?;
+        self.line += usize::from(ch == '\n');
+        Some(ch)
     }
 
     fn skip_blanks(&mut self) {
         self.is_after_blank = false;
-        while self.rest.next_if(|letter| BLANKS.contains(letter)).is_some() {
+        while self.rest.next_if(|ch| BLANKS.contains(ch)).is_some() {
             self.is_after_blank = true;
         }
     }
@@ -112,7 +112,7 @@ impl Reader<'_> {
         let mut text = String::new();
         loop {
             match self.take() {
-                Some(letter) if !ends.contains(&letter) => text.push(letter),
+                Some(ch) if !ends.contains(&ch) => text.push(ch),
                 end => return (text, end),
             }
         }
@@ -124,7 +124,7 @@ impl Reader<'_> {
         let mut value = String::new();
         loop {
             self.skip_blanks();
-            match self.rest.next_if(|letter| matches!(*letter, '\'' | '"')) {
+            match self.rest.next_if(|ch| matches!(*ch, '\'' | '"')) {
                 Some('"') => self.double_quoted(&mut value)?,
                 Some(quote) => {
                     let (text, end) = self.until(&[quote]);
@@ -148,7 +148,7 @@ impl Reader<'_> {
                     escaped @ ('"' | '\\' | '`' | '$') => value.push(escaped),
                     other => value.extend(['\\', other]),
                 },
-                letter => value.push(letter),
+                ch => value.push(ch),
             }
         }
     }

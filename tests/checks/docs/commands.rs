@@ -32,17 +32,17 @@ fn simple_commands(line: &str) -> Vec<Vec<String>> {
     let mut open = vec![String::new()];
     let mut quote = None;
     let mut previous = ' ';
-    for letter in line.chars() {
+    for ch in line.chars() {
         let is_nested = open.len() > 1;
         let text = open.last_mut().expect("the stack should never be empty");
-        match (quote, letter) {
+        match (quote, ch) {
             (Some(mark), _) => {
-                quote = (letter != mark || previous == '\\').then_some(mark);
-                text.push(letter);
+                quote = (ch != mark || previous == '\\').then_some(mark);
+                text.push(ch);
             }
             (None, '"' | '\'') => {
-                quote = Some(letter);
-                text.push(letter);
+                quote = Some(ch);
+                text.push(ch);
             }
             (None, '#') if previous == ' ' => break,
             (None, '(') if matches!(previous, '$' | '<') => {
@@ -52,9 +52,9 @@ fn simple_commands(line: &str) -> Vec<Vec<String>> {
             }
             (None, ')') if is_nested => found.extend(open.pop()),
             (None, '|' | ';' | '&') => found.push(std::mem::take(text)),
-            _ => text.push(letter),
+            _ => text.push(ch),
         }
-        previous = letter;
+        previous = ch;
     }
     let is_redirection =
         |word: &str| word == "<" || word.starts_with("<<") || word.trim_start_matches('2').starts_with('>');

@@ -62,20 +62,20 @@ impl Constants {
             };
             let lines: Vec<&str> = source.lines.iter().map(|line| line.raw.as_str()).collect();
             // Skip the indented constants of inner modules, which are the limits of earlier format levels.
-            for (at, line) in lines.iter().enumerate().filter(|(_, line)| line.starts_with("pub")) {
+            for (index, line) in lines.iter().enumerate().filter(|(_, line)| line.starts_with("pub")) {
                 let Some((name, _)) = line.split_once(" const ").and_then(|(_, rest)| rest.split_once(':')) else {
                     continue;
                 };
-                let end = at
-                    + lines[at..]
+                let end = index
+                    + lines[index..]
                         .iter()
                         .position(|line| line.ends_with(';'))
                         .expect("a constant should end with a semicolon");
-                let item = lines[at..=end].join(" ");
+                let item = lines[index..=end].join(" ");
                 let expression =
                     item.split_once(" = ").expect("a constant should have a value").1.trim_end_matches(';').to_owned();
                 let mut comment: Vec<&str> =
-                    lines[..at].iter().rev().map_while(|line| line.strip_prefix("/// ")).collect();
+                    lines[..index].iter().rev().map_while(|line| line.strip_prefix("/// ")).collect();
                 comment.reverse();
                 found.push(Constant { family, name: name.to_owned(), expression, comment: comment.join(" ") });
             }
@@ -251,8 +251,7 @@ fn every_limit_enforced_by_the_cluster_is_documented() {
             continue;
         }
         let family = path.split('/').next().unwrap_or_default();
-        let words =
-            source.lines.iter().filter(|line| !line.test).flat_map(|line| line.code.split(|letter| !in_word(letter)));
+        let words = source.lines.iter().filter(|line| !line.test).flat_map(|line| line.code.split(|ch| !in_word(ch)));
         let used = words.filter_map(|word| constants.named(family, word)).map(Constant::id);
         missing
             .extend(used.filter(|id| !list.iter().flat_map(|section| &section.rows).any(|(listed, _)| listed == id)));

@@ -82,14 +82,14 @@ impl Document {
 
     fn add_paragraph(&mut self, (first, text): &Located) {
         let mut number = *first;
-        for (at, part) in text.split('`').enumerate() {
-            if at % 2 == 1 {
+        for (index, part) in text.split('`').enumerate() {
+            if index % 2 == 1 {
                 self.spans.push((number, part.split_whitespace().collect::<Vec<_>>().join(" ").replace("\\|", "|")));
             } else {
                 for (start, end) in [("](", ')'), ("src=\"", '"'), ("href=\"", '"')] {
-                    for (at, _) in part.match_indices(start) {
-                        let target = part[at + start.len()..].split([end, ' ']).next().unwrap_or_default();
-                        self.links.push((number + part[..at].matches('\n').count(), target.to_owned()));
+                    for (offset, _) in part.match_indices(start) {
+                        let target = part[offset + start.len()..].split([end, ' ']).next().unwrap_or_default();
+                        self.links.push((number + part[..offset].matches('\n').count(), target.to_owned()));
                     }
                 }
             }

@@ -78,7 +78,7 @@ fn labels_of<'a>(name: &str, families: &'a [Family]) -> Option<Vec<&'a str>> {
 }
 
 fn words(text: &str) -> impl Iterator<Item = &str> {
-    text.split(|letter| !in_word(letter)).filter(|word| !word.is_empty())
+    text.split(|ch| !in_word(ch)).filter(|word| !word.is_empty())
 }
 
 /// The metrics, labels and problem codes in a query that Postroad does not have.
@@ -149,7 +149,7 @@ fn promtool_accepts_the_rules_their_tests_and_the_dashboard() {
     let Some(programs) = programs::find(&["promtool"]) else { return };
     let directory = tempfile::tempdir().unwrap();
     let recorded = directory.path().join("dashboard.yml");
-    let rule = |(at, query): (usize, Query)| json!({ "record": format!("panel:{at}"), "expr": query.expression });
+    let rule = |(index, query): (usize, Query)| json!({ "record": format!("panel:{index}"), "expr": query.expression });
     let rules: Vec<Value> = dashboard_queries().into_iter().enumerate().map(rule).collect();
     // JSON is valid YAML.
     fs::write(&recorded, json!({ "groups": [{ "name": "dashboard", "rules": rules }] }).to_string()).unwrap();

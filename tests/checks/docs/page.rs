@@ -46,8 +46,7 @@ impl Page {
         let mut lines: Vec<String> = Vec::new();
         for word in text.split_whitespace() {
             // At the start of a line, such a word would begin a list, a heading or a block quote.
-            let is_markup =
-                matches!(word.trim_start_matches(|letter: char| letter.is_ascii_digit()), "." | "-" | "+" | "#");
+            let is_markup = matches!(word.trim_start_matches(|ch: char| ch.is_ascii_digit()), "." | "-" | "+" | "#");
             match lines.last_mut().filter(|line| is_markup || line.len() + 1 + word.len() <= COLUMNS) {
                 Some(line) => line.extend([" ", word]),
                 None => lines.push(word.to_owned()),
@@ -106,14 +105,14 @@ impl Page {
 
 /// The anchor that GitHub gives to the first heading with this title.
 pub(super) fn anchor(title: &str) -> String {
-    let kept = title.trim().chars().filter(|letter| letter.is_alphanumeric() || matches!(letter, ' ' | '-' | '_'));
+    let kept = title.trim().chars().filter(|ch| ch.is_alphanumeric() || matches!(ch, ' ' | '-' | '_'));
     kept.collect::<String>().to_lowercase().replace(' ', "-")
 }
 
 /// Converts terminal text to Markdown. Flags, variables, keys and paths become code, so that they are not parsed as
 /// markup.
 pub(super) fn prose(text: &str) -> String {
-    let marked = |(at, part): (usize, &str)| match at % 2 {
+    let marked = |(index, part): (usize, &str)| match index % 2 {
         0 => part.split(' ').map(mark).collect::<Vec<_>>().join(" "),
         _ => part.to_owned(),
     };
@@ -139,10 +138,10 @@ fn mark(word: &str) -> String {
 
 /// Capitalizes a text and ends it with a full stop. An empty text stays empty.
 pub(super) fn sentence(text: &str) -> String {
-    let mut letters = text.trim().chars();
-    let Some(first) = letters.next() else { return String::new() };
+    let mut chars = text.trim().chars();
+    let Some(first) = chars.next() else { return String::new() };
     let stop = if text.trim_end().ends_with(['.', ':']) { "" } else { "." };
-    format!("{}{}{stop}", first.to_uppercase(), letters.as_str())
+    format!("{}{}{stop}", first.to_uppercase(), chars.as_str())
 }
 
 /// Removes requirement numbers from a doc comment, because they mean nothing to an operator.

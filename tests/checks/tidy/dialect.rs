@@ -15,10 +15,10 @@ fn after_tuple(code: &str) -> Option<&str> {
     let inside = code.strip_prefix('(')?;
     let mut depth = 0_usize;
     let mut has_comma = false;
-    for (at, letter) in inside.char_indices() {
-        match letter {
+    for (offset, ch) in inside.char_indices() {
+        match ch {
             ',' if depth == 0 => has_comma = true,
-            ')' if depth == 0 => return has_comma.then_some(&inside[at + 1..]),
+            ')' if depth == 0 => return has_comma.then_some(&inside[offset + 1..]),
             '(' | '[' | '{' => depth += 1,
             ')' | ']' | '}' => depth = depth.saturating_sub(1),
             _ => {}
@@ -49,14 +49,14 @@ pub(super) fn assigned_tuples(source: &Source) -> Vec<Violation> {
         code.push_str(&line.code);
         code.push('\n');
     }
-    for (at, _) in code.match_indices(" (") {
+    for (offset, _) in code.match_indices(" (") {
         // A tuple after a colon is the type of a single binding.
-        if code[..at].ends_with(':') {
+        if code[..offset].ends_with(':') {
             continue;
         }
-        let Some(rest) = after_assigned_tuple(&code[at + 1..]) else { continue };
+        let Some(rest) = after_assigned_tuple(&code[offset + 1..]) else { continue };
         if rest.trim_start().starts_with([';', ',', ')', '}']) {
-            let line = code[..at].matches('\n').count() + 1;
+            let line = code[..offset].matches('\n').count() + 1;
             let why = "the reader must count to find a name's value";
             found.push(violation(source, line, "a tuple assigned to a tuple", why, "write one binding per line"));
         }

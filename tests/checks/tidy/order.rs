@@ -39,7 +39,7 @@ fn tokens(source: &Source) -> Vec<(usize, &str)> {
         let mut rest = line.code.trim_start();
         while let Some(first) = rest.chars().next() {
             let end = match first {
-                _ if in_word(first) => rest.find(|letter| !in_word(letter)).unwrap_or(rest.len()),
+                _ if in_word(first) => rest.find(|ch| !in_word(ch)).unwrap_or(rest.len()),
                 ':' if rest.starts_with("::") => 2,
                 _ => first.len_utf8(),
             };
@@ -91,7 +91,7 @@ impl<'a> Tree<'a> {
             (!tokens.is_empty()).then_some(File { source, order, module, tokens })
         };
         let files: Vec<File<'a>> = sources.iter().filter_map(file).collect();
-        let place = |(at, file): (usize, &File<'a>)| ((file.order.source, file.module.clone()), at);
+        let place = |(index, file): (usize, &File<'a>)| ((file.order.source, file.module.clone()), index);
         let modules = files.iter().enumerate().map(place).collect();
         Self { files, modules }
     }
@@ -170,8 +170,8 @@ fn layer<'a>(file: &File<'a>) -> Option<(usize, &'a str)> {
     let folder = *file.module.first()?;
     let layers = || file.order.layers.iter().enumerate();
     let group = |layer: &'static str| layer.split(' ').find(|group| group.split('+').any(|name| name == folder));
-    let named = layers().find_map(|(at, layer)| Some((at, group(layer)?)));
-    named.or_else(|| layers().find_map(|(at, layer)| (*layer == "*").then_some((at, folder))))
+    let named = layers().find_map(|(index, layer)| Some((index, group(layer)?)));
+    named.or_else(|| layers().find_map(|(index, layer)| (*layer == "*").then_some((index, folder))))
 }
 
 /// Finds every import of a folder that is not in a lower layer.
@@ -210,9 +210,9 @@ fn foreign_decisions(files: &[File<'_>]) -> Vec<Violation> {
     for file in files.iter().filter(|file| file.order.source == ACTORS) {
         let is_capability = |own: &&&str| is_unnamed(ACTORS, own) && is_unnamed(decisions, own);
         let Some(own) = file.module.first().filter(is_capability) else { continue };
-        for (at, (line, _)) in file.tokens.iter().enumerate().filter(|(_, (_, token))| *token == library) {
+        for (index, (line, _)) in file.tokens.iter().enumerate().filter(|(_, (_, token))| *token == library) {
             let mut named = Vec::new();
-            paths(&file.tokens, at, &[], &mut named);
+            paths(&file.tokens, index, &[], &mut named);
             let folders: BTreeSet<&str> = named.iter().filter_map(|path| path.get(1).copied()).collect();
             for other in
                 folders.into_iter().filter(|other| other != own && is_unnamed(decisions, other) && exists(other))

@@ -34,7 +34,7 @@ fn is_digits(text: &str) -> bool {
 /// The requirement numbers in a text, such as `RP-5`.
 fn numbers_in(text: &str) -> Vec<String> {
     let mut numbers = Vec::new();
-    for word in text.split(|letter| !in_word(letter) && letter != '-') {
+    for word in text.split(|ch| !in_word(ch) && ch != '-') {
         if let Some((prefix, digits)) = word.split_once('-')
             && PREFIXES.contains(&prefix)
             && is_digits(digits)

@@ -130,7 +130,7 @@ fn pattern(path: &str) -> String {
         match parts.last().copied() {
             Some("actor" | "actors" | "recording" | "restart") => return format!("{}/{{*}}", parts.join("/")),
             Some("settings" | "trace" | "tokens") => parts.push("{}"),
-            _ if part.starts_with('{') || part.contains(|letter: char| letter.is_ascii_digit()) => parts.push("{}"),
+            _ if part.starts_with('{') || part.contains(|ch: char| ch.is_ascii_digit()) => parts.push("{}"),
             _ => parts.push(part),
         }
     }

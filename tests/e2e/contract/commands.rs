@@ -61,7 +61,7 @@ fn of_help(program: &Program, words: &[&str], found: &mut Lines) {
                 None => entries.push(line.trim().to_owned()),
             }
         }
-        for (at, entry) in entries.iter().enumerate() {
+        for (index, entry) in entries.iter().enumerate() {
             let parts: Vec<&str> = entry.split([' ', ',']).filter(|part| !part.is_empty()).collect();
             let flags: Vec<&str> = parts.iter().copied().take_while(|part| part.starts_with('-')).collect();
             let noted = |key: &str| entry.split_once(key).and_then(|(_, rest)| rest.split([']', '=']).next());
@@ -74,7 +74,7 @@ fn of_help(program: &Program, words: &[&str], found: &mut Lines) {
                 _ if words.is_empty() && !help.contains("\nCommands:\n") && flags.is_empty() => {
                     of_help(program, &parts[..1], found);
                 }
-                "Arguments" => add_argument(&format!("{name} argument {}", at + 1), true, &values, None, found),
+                "Arguments" => add_argument(&format!("{name} argument {}", index + 1), true, &values, None, found),
                 "Global flags" if !words.is_empty() => {}
                 _ if flags.contains(&"--help") => {}
                 _ => {

@@ -50,10 +50,8 @@ impl Shapes {
 /// Returns whether a key is a field name. Map keys are numbers, codes or names, and in these tests all names end in
 /// `-DIGIT`.
 pub(super) fn is_field(key: &str) -> bool {
-    let is_name = key.trim_end_matches(|letter: char| letter.is_ascii_digit()).ends_with('-');
-    !is_name
-        && key.contains(|letter: char| letter.is_ascii_lowercase())
-        && !key.starts_with(|letter: char| letter.is_ascii_digit())
+    let is_name = key.trim_end_matches(|ch: char| ch.is_ascii_digit()).ends_with('-');
+    !is_name && key.contains(|ch: char| ch.is_ascii_lowercase()) && !key.starts_with(|ch: char| ch.is_ascii_digit())
 }
 
 /// Adds each metric family with its type and its labels.

@@ -33,7 +33,8 @@ fn read_answer(bytes: &[u8], size: usize, method: &Method) -> Result<Read, decod
 /// The chunks in which a request starts, and whether the last request is complete.
 fn find_starts(bytes: &[u8], size: usize) -> (Vec<usize>, bool) {
     let mut starts = RequestStarts::default();
-    let found = bytes.chunks(size).enumerate().filter(|(_, piece)| starts.advance(piece)).map(|(at, _)| at).collect();
+    let found =
+        bytes.chunks(size).enumerate().filter(|(_, piece)| starts.advance(piece)).map(|(index, _)| index).collect();
     (found, starts.is_between())
 }
 

@@ -69,7 +69,7 @@ fn follow_tutorial(datacenter: &Datacenter) {
     let blocks: Vec<(&str, &str)> =
         page.split("```").skip(1).step_by(2).map(|block| block.split_once('\n').unwrap()).collect();
     let mut done = Vec::new();
-    for (at, (language, text)) in blocks.iter().enumerate().filter(|(_, (language, _))| *language != "text") {
+    for (index, (language, text)) in blocks.iter().enumerate().filter(|(_, (language, _))| *language != "text") {
         if *language != "sh" {
             let name = text
                 .lines()
@@ -79,7 +79,7 @@ fn follow_tutorial(datacenter: &Datacenter) {
             datacenter.run(LAPTOP, &format!("cat >shop/{name} <<'END'\n{text}END"));
             continue;
         }
-        let shown = blocks.get(at + 1).filter(|(language, _)| *language == "text").map_or("", |(_, text)| text);
+        let shown = blocks.get(index + 1).filter(|(language, _)| *language == "text").map_or("", |(_, text)| text);
         let mut commands = text.trim().to_owned();
         let step = ["workload add", "workload set", "workload rollback", "poweroff"]
             .into_iter()

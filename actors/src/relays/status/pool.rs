@@ -115,8 +115,8 @@ fn summed(list: Vec<Relay>) -> Relays {
     let off: Vec<&Relay> = ready.iter().copied().filter(|relay| !relay.local).collect();
     let independent = |relays: &[&Relay]| failure_domain::independent_count(relays.iter().map(|relay| &relay.domain));
     let mut shared = Vec::new();
-    for (at, one) in ready.iter().enumerate() {
-        for other in &ready[at + 1..] {
+    for (index, one) in ready.iter().enumerate() {
+        for other in &ready[index + 1..] {
             let between = one.domain.independence(&other.domain);
             if !between.is_independent() {
                 let one = one.name.clone();

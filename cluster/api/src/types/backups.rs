@@ -105,7 +105,7 @@ impl BackupSet {
                 // parsed as a name.
                 let is_name = name.len() <= 64
                     && name.contains('_')
-                    && name.bytes().all(|letter| matches!(letter, b'A'..=b'Z' | b'0'..=b'9' | b'_'));
+                    && name.bytes().all(|byte| matches!(byte, b'A'..=b'Z' | b'0'..=b'9' | b'_'));
                 let shown = if is_name { name.as_str() } else { "one of the variables" };
                 let hint = format!(
                     "Remove it. The repository and its password are derived from the location and the key. These \

@@ -12,7 +12,7 @@ use crate::balancer::limits::NODE_ID_BYTES_MAX;
 /// Returns a description of the problem, worded to follow the id.
 pub fn check_node_id(id: &str) -> Result<(), String> {
     let fits = (1..=NODE_ID_BYTES_MAX).contains(&id.len());
-    let plain = id.chars().all(|letter| !letter.is_control() && letter != '/' && letter != '"' && letter != '\\');
+    let plain = id.chars().all(|ch| !ch.is_control() && ch != '/' && ch != '"' && ch != '\\');
     if fits && plain {
         Ok(())
     } else {

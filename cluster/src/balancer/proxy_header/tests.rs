@@ -20,10 +20,10 @@ fn with_block(command: u8, family: u8, block: &[u8]) -> Vec<u8> {
 /// Feeds bytes one by one; returns the outcome and how many were consumed.
 fn one_by_one(bytes: &[u8]) -> (Result<Option<Header>, ProxyHeaderError>, usize) {
     let mut parser = Parser::default();
-    for (at, byte) in bytes.iter().enumerate() {
+    for (index, byte) in bytes.iter().enumerate() {
         match parser.take(&[*byte]) {
             Ok(None) => {}
-            outcome => return (outcome, at + 1),
+            outcome => return (outcome, index + 1),
         }
     }
     (Ok(None), bytes.len())
@@ -112,7 +112,7 @@ fn parses_a_header_of_maximum_length() {
 
 #[test]
 fn rejects_unknown_values_at_the_offending_byte() {
-    for (bytes, refused, at) in [
+    for (bytes, refused, consumed) in [
         (header(0x22, TCP_OVER_V4, 12, &[]), ProxyHeaderError::Command(2), 13),
         (header(0x2f, TCP_OVER_V4, 12, &[]), ProxyHeaderError::Command(15), 13),
         (header(0x11, TCP_OVER_V4, 12, &[]), ProxyHeaderError::Version(1), 13),
@@ -125,7 +125,7 @@ fn rejects_unknown_values_at_the_offending_byte() {
         (header(PROXY, TCP_OVER_V6, 35, &[]), ProxyHeaderError::Length(35), 16),
         (header(PROXY, UNIX_STREAM, 215, &[]), ProxyHeaderError::Length(215), 16),
     ] {
-        assert_eq!(one_by_one(&bytes), (Err(refused), at), "{refused}");
+        assert_eq!(one_by_one(&bytes), (Err(refused), consumed), "{refused}");
     }
 }
 
@@ -139,10 +139,10 @@ fn version_1_header_is_distinguished_from_a_missing_header() {
 // A trusted address sends no header.
 #[test]
 fn rejects_non_header_input_at_the_first_wrong_byte() {
-    for (bytes, at) in
+    for (bytes, consumed) in
         [(&b"\0\0\0\x08\x04\xd2\x16\x2f"[..], 1), (b"\x16\x03\x01", 1), (b"PROXIMA", 5), (b"\r\n\r\nGET", 5)]
     {
-        assert_eq!(one_by_one(bytes), (Err(ProxyHeaderError::Missing), at), "{bytes:?}");
+        assert_eq!(one_by_one(bytes), (Err(ProxyHeaderError::Missing), consumed), "{bytes:?}");
     }
     assert_eq!(Parser::default().take(b""), Ok(None));
 }

@@ -87,7 +87,7 @@ pub(super) fn summarize_votes(
 }
 
 fn cut(text: &str) -> String {
-    text.char_indices().take_while(|(at, _)| *at < EVIDENCE_BYTES_MAX - 4).map(|(_, letter)| letter).collect()
+    text.char_indices().take_while(|(offset, _)| *offset < EVIDENCE_BYTES_MAX - 4).map(|(_, ch)| ch).collect()
 }
 
 fn describe_zone_votes(zone: Option<&Name>, count: &Count) -> String {

@@ -3,7 +3,7 @@
 /// Whether `text` is a valid restic snapshot id. restic could interpret other text as a command-line option.
 #[must_use]
 pub fn is_snapshot_id(text: &str) -> bool {
-    (8..=64).contains(&text.len()) && text.bytes().all(|letter| letter.is_ascii_hexdigit())
+    (8..=64).contains(&text.len()) && text.bytes().all(|byte| byte.is_ascii_hexdigit())
 }
 
 /// Whether two ids refer to the same snapshot. Old versions of restic print only the first eight digits.

@@ -153,7 +153,7 @@ impl Mount {
         let is_name = |text: &str| {
             text.len() <= VOLUME_BYTES_MAX
                 && text.starts_with(|first: char| first.is_ascii_alphanumeric())
-                && text.chars().all(|letter| letter.is_ascii_alphanumeric() || "._-".contains(letter))
+                && text.chars().all(|ch| ch.is_ascii_alphanumeric() || "._-".contains(ch))
         };
         let has_path = self.origin == MountOrigin::Bind && self.kind != MountKind::Config;
         self.texts().into_iter().all(is_text)

@@ -100,7 +100,7 @@ fn is_account(text: &str) -> bool {
         // The kernel interprets -1 as "no change", both in 32 bits and in the 16 bits of its legacy calls.
         return text.parse::<u32>().is_ok_and(|id| id != u32::MAX && id != u32::from(u16::MAX));
     }
-    let is_refused = |letter: char| letter.is_control() || letter.is_whitespace() || matches!(letter, ':' | '/' | ',');
+    let is_refused = |ch: char| ch.is_control() || ch.is_whitespace() || matches!(ch, ':' | '/' | ',');
     text.len() <= ACCOUNT_BYTES_MAX && !text.starts_with(['-', '+']) && !text.contains(is_refused)
 }
 

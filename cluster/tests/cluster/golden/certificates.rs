@@ -95,8 +95,8 @@ fn records() -> CertificateRecords {
 
 fn report() -> CertificateReport {
     let sources = [Source::File, Source::Acme, Source::Proxy, Source::Missing, Source::NoListener];
-    let hosts = sources.into_iter().enumerate().map(|(at, source)| {
-        (format!("{at}.test"), Shown { source, validity: (source == Source::File).then_some(VALIDITY) })
+    let hosts = sources.into_iter().enumerate().map(|(index, source)| {
+        (format!("{index}.test"), Shown { source, validity: (source == Source::File).then_some(VALIDITY) })
     });
     CertificateReport {
         hosts: hosts.collect(),

@@ -267,8 +267,8 @@ fn every_stored_database_row_is_readable() {
             let Databases { log, node, .. } = fleet.open(index);
             assert_eq!(NodeIdentity::load(&node).unwrap().name.as_str(), name);
             let end = log.last().unwrap().map_or(0, |(last, _)| last + 1);
-            for (at, bytes) in log.entries(0, end, usize::MAX).unwrap() {
-                assert_eq!(codec::decode::<LogRecord>(&bytes).unwrap().place.index, at);
+            for (position, bytes) in log.entries(0, end, usize::MAX).unwrap() {
+                assert_eq!(codec::decode::<LogRecord>(&bytes).unwrap().place.index, position);
                 entries += 1;
             }
             let tables = [Table::Snapshot, Table::Promise, Table::Setting];

@@ -178,11 +178,11 @@ fn state(row: &Row<'_>) -> (&'static str, &'static str) {
 }
 
 /// Truncates and escapes a name. The tooltip has the full name.
-fn truncate(name: &str, letters: usize) -> String {
-    if name.chars().count() <= letters {
+fn truncate(name: &str, chars_max: usize) -> String {
+    if name.chars().count() <= chars_max {
         return text(name);
     }
-    text(&name.chars().take(letters.saturating_sub(1)).chain(['…']).collect::<String>())
+    text(&name.chars().take(chars_max.saturating_sub(1)).chain(['…']).collect::<String>())
 }
 
 /// The width of the longest name.

@@ -84,8 +84,8 @@ impl Drawing {
     fn domains(&mut self, domains: &[&Domain], title: &str) {
         let relays: Vec<(&Domain, &RelayBox)> =
             domains.iter().flat_map(|domain| domain.hubs.iter().map(move |relay| (*domain, relay))).collect();
-        for (at, part) in relays.chunks(ROW_MAX).enumerate() {
-            let y = self.row(if at == 0 { title } else { "" });
+        for (index, part) in relays.chunks(ROW_MAX).enumerate() {
+            let y = self.row(if index == 0 { title } else { "" });
             let mut last: Option<(f64, &str)> = None;
             for ((domain, relay), x) in part.iter().zip(spread(part.len())) {
                 let left = x - BOX_WIDTH / 2.0 - 9.0;
@@ -149,8 +149,8 @@ impl Drawing {
     }
 
     fn leaves(&mut self, leaves: &[NodeBox]) {
-        for (at, part) in leaves.chunks(ROW_MAX).enumerate() {
-            let y = self.row(if at == 0 { "nodes" } else { "" });
+        for (index, part) in leaves.chunks(ROW_MAX).enumerate() {
+            let y = self.row(if index == 0 { "nodes" } else { "" });
             for (leaf, x) in part.iter().zip(spread(part.len())) {
                 let class = if leaf.silent { "leaf silent" } else { "leaf" };
                 let caption =
@@ -198,12 +198,12 @@ impl Drawing {
     }
 
     fn threads(&mut self, topology: &Topology) {
-        for (at, thread) in topology.threads.iter().enumerate() {
+        for (index, thread) in topology.threads.iter().enumerate() {
             let ends = (self.places.get(&thread.one), self.places.get(&thread.other));
             let (Some((x, y)), Some((to_x, to_y))) = ends else { continue };
             let width = 2.0 + (thread.flows as f64 + 1.0).log2().min(7.0);
             // Several circuits over one relay are drawn side by side.
-            let aside = (at % 5) as f64 * 5.0 - 10.0;
+            let aside = (index % 5) as f64 * 5.0 - 10.0;
             let moving = if thread.flows > 0 && thread.relay.is_some() { " moving" } else { "" };
             let path = match thread.relay.and_then(|relay| self.places.get(&relay)) {
                 Some((relay_x, relay_y)) => {

@@ -14,7 +14,7 @@ use crate::model::health::{
 /// How many verdict changes the text version lists.
 const EVENTS_SHOWN: usize = 20;
 
-const fn letter(kind: CellKind) -> char {
+const fn symbol(kind: CellKind) -> char {
     match kind {
         CellKind::Reached => '·',
         CellKind::ReachedAgain => '+',
@@ -40,8 +40,8 @@ const fn style(row: &matrix::Row<'_>) -> CellStyle {
 fn findings(row: &matrix::Row<'_>, zones: &[Zone<'_>]) -> String {
     let of_zone = |zone: &Zone<'_>| {
         let cells = row.cells.iter().filter(|cell| zone.columns.contains(&cell.column));
-        let letters: String = cells.map(|cell| letter(cell.kind)).collect();
-        (!letters.is_empty()).then(|| zone.name.map_or_else(|| letters.clone(), |name| format!("{name} {letters}")))
+        let symbols: String = cells.map(|cell| symbol(cell.kind)).collect();
+        (!symbols.is_empty()).then(|| zone.name.map_or_else(|| symbols.clone(), |name| format!("{name} {symbols}")))
     };
     zones.iter().filter_map(of_zone).collect::<Vec<_>>().join("  ")
 }
@@ -49,7 +49,7 @@ fn findings(row: &matrix::Row<'_>, zones: &[Zone<'_>]) -> String {
 /// The text version of the page: the servers and their probe results, current problems, and recent changes.
 pub fn health(page: &Mesh) -> Vec<Grid> {
     let matrix = Matrix::new(page);
-    let legend: Vec<String> = CellKind::ALL.iter().map(|kind| format!("{} {}", letter(*kind), kind.as_str())).collect();
+    let legend: Vec<String> = CellKind::ALL.iter().map(|kind| format!("{} {}", symbol(*kind), kind.as_str())).collect();
     let servers = Grid::new("Servers")
         .lines((!matrix.columns.is_empty()).then(|| cell(legend.join(", ")).dim()))
         .of(&matrix.rows)

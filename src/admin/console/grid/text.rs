@@ -26,7 +26,7 @@ impl Grid {
         let columns = || self.columns.iter().enumerate().filter(|(_, column)| column.shown != Shown::Wide);
         let mut table = Table::of(columns().map(|(_, column)| (column.heading.as_str(), column.is_numeric)));
         for row in &self.rows {
-            table.row(columns().map(|(at, _)| row.cells[at].text()));
+            table.row(columns().map(|(index, _)| row.cells[index].text()));
         }
         let has_addresses = self.is_whole || columns().any(|(_, column)| column.heading == "address");
         table.lines(if has_addresses { Width::Whole } else { width })

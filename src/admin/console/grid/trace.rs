@@ -19,9 +19,9 @@ pub(in crate::console) const RETENTION: &str =
 /// The length of each step's causal chain.
 fn depths(steps: &[TraceSpan]) -> Vec<usize> {
     let mut depths: Vec<usize> = Vec::with_capacity(steps.len());
-    for (at, step) in steps.iter().enumerate() {
+    for (index, step) in steps.iter().enumerate() {
         // A step's cause is listed before it, unless the clocks are skewed.
-        let depth = step.cause.filter(|cause| *cause < at).map_or(0, |cause| depths[cause] + 1);
+        let depth = step.cause.filter(|cause| *cause < index).map_or(0, |cause| depths[cause] + 1);
         depths.push(depth);
     }
     depths
@@ -49,9 +49,9 @@ pub fn trace(page: &Trace) -> Grid {
         .of(page.steps.iter().enumerate())
         .column(">after", |(_, step)| microseconds(step.after_us))
         .column("node", |(_, step)| cell(&step.node).to(Target::Node(step.node.clone())))
-        .narrow("actor and message", |(at, step)| {
+        .narrow("actor and message", |(index, step)| {
             let place = step.shown_place().strip_prefix("node/").unwrap_or(step.shown_place());
-            format!("{}{place} {}", " ".repeat(depths[at].min(DEPTH_MAX)), step.kind)
+            format!("{}{place} {}", " ".repeat(depths[index].min(DEPTH_MAX)), step.kind)
         })
         .wide("actor", |(_, step)| cell(step.shown_place()).to(event_target(step)).layout(Layout::Path))
         .wide("message", |(_, step)| cell(&step.kind).form(&Form::Code))
@@ -61,8 +61,8 @@ pub fn trace(page: &Trace) -> Grid {
         .column("led to", |(_, step)| {
             cell(step.failure.clone().unwrap_or_else(|| step.effects.join(", "))).layout(Layout::Wrap)
         })
-        .rows(|(at, step), row| {
-            row.key = Some(at.to_string());
+        .rows(|(index, step), row| {
+            row.key = Some(index.to_string());
             row.target = event_target(step);
             if step.failure.is_some() {
                 row.style = CellStyle::Bad;

@@ -67,7 +67,7 @@ fn render(page: &Actor, query: &Query) -> Markup {
 
 /// The actor's path as breadcrumb links.
 fn trail(path: &str, query: &Query) -> Markup {
-    let ends = path.match_indices('/').map(|(at, _)| at).chain([path.len()]);
+    let ends = path.match_indices('/').map(|(offset, _)| offset).chain([path.len()]);
     html! {
         @for end in ends {
             @let part = &path[..end];

@@ -217,7 +217,7 @@ fn row<'a>(server: &'a ServerHealth, numbers: &BTreeMap<&str, usize>, columns: &
 
 /// A natural sort key, so that `fra-10` follows `fra-9`.
 fn natural(name: &str) -> (&str, Option<u64>, &str) {
-    let stem = name.trim_end_matches(|letter: char| letter.is_ascii_digit());
+    let stem = name.trim_end_matches(|ch: char| ch.is_ascii_digit());
     (stem, name[stem.len()..].parse().ok(), name)
 }
 
@@ -263,7 +263,7 @@ mod tests {
     /// The matrix as text: rows in their order, with a letter for each cell.
     fn shown(mesh: &Mesh) -> Vec<String> {
         let matrix = Matrix::new(mesh);
-        let letter = |row: &Row<'_>, column| {
+        let symbol = |row: &Row<'_>, column| {
             let cell = row.cells.iter().find(|cell| cell.column == column);
             cell.map_or(' ', |cell| match cell.kind {
                 CellKind::Reached => '.',
@@ -276,7 +276,7 @@ mod tests {
             })
         };
         let line = |row: &Row<'_>| {
-            let cells: String = (0..matrix.columns.len()).map(|column| letter(row, column)).collect();
+            let cells: String = (0..matrix.columns.len()).map(|column| symbol(row, column)).collect();
             format!("{} {cells}", row.server.name)
         };
         matrix.rows.iter().map(line).collect()

@@ -39,15 +39,15 @@ pub(crate) fn mesh(lines: &[impl AsRef<str>]) -> Mesh {
     let judgement = judged(&lines);
     let doubts: BTreeMap<usize, String> =
         judgement.discarded.iter().map(|(prober, doubt)| (*prober, describe(*doubt))).collect();
-    let sight = |prober: usize, letter: char| Sight {
+    let sight = |prober: usize, symbol: char| Sight {
         zone: zone(names[prober]).map(ToOwned::to_owned),
         doubt: doubts.get(&prober).cloned(),
-        ..sight(letter)
+        ..sight(symbol)
     };
     let server = |number: usize| {
         let (name, row) = &lines[number];
-        let asked = row.iter().enumerate().filter(|(_, letter)| **letter != ' ');
-        let probers = asked.map(|(prober, letter)| (names[prober].to_owned(), sight(prober, *letter))).collect();
+        let asked = row.iter().enumerate().filter(|(_, symbol)| **symbol != ' ');
+        let probers = asked.map(|(prober, symbol)| (names[prober].to_owned(), sight(prober, *symbol))).collect();
         server(name, &judgement.findings[number], row, probers)
     };
     let mut servers: Vec<ServerHealth> = (0..lines.len()).map(server).collect();
@@ -72,7 +72,7 @@ pub(crate) fn faulty(count: usize, zones: usize) -> Mesh {
         .collect();
     let domains: Vec<_> = (0..count as u64).map(NodeId).zip(&domains).collect();
     let sampler = Sampler::new(&domains);
-    let letter = |server: usize, prober: usize| {
+    let symbol = |server: usize, prober: usize| {
         let of: Name = name(server).parse().unwrap();
         if server == prober {
             'o'
@@ -97,7 +97,7 @@ pub(crate) fn faulty(count: usize, zones: usize) -> Mesh {
         }
     };
     let line =
-        |server| format!("{} {}", name(server), (0..count).map(|prober| letter(server, prober)).collect::<String>());
+        |server| format!("{} {}", name(server), (0..count).map(|prober| symbol(server, prober)).collect::<String>());
     mesh(&(0..count).map(line).collect::<Vec<_>>())
 }
 
@@ -105,8 +105,8 @@ fn zone(name: &str) -> Option<&str> {
     name.split_once('-').map(|(zone, _)| zone)
 }
 
-const fn opinion(letter: char) -> Option<Opinion> {
-    match letter {
+const fn opinion(symbol: char) -> Option<Opinion> {
+    match symbol {
         '.' | '~' => Some(Opinion::Reached),
         '+' => Some(Opinion::ReachedAgain),
         '?' => Some(Opinion::Unsure),
@@ -131,24 +131,24 @@ fn judged(lines: &[(&str, Vec<char>)]) -> Judgement {
     vote::judge(&ballots, &subjects, &Rules::default())
 }
 
-fn sight(letter: char) -> Sight {
-    let fails = matches!(letter, 'x' | '?');
+fn sight(symbol: char) -> Sight {
+    let fails = matches!(symbol, 'x' | '?');
     Sight {
         zone: None,
-        opinion: opinion(letter),
-        lossy: letter == '~',
+        opinion: opinion(symbol),
+        lossy: symbol == '~',
         doubt: None,
         took_ms: (!fails).then_some(24),
         usual_ms: (!fails).then_some(20),
         error: fails.then(|| "connect: no answer within 5000 ms".to_owned()),
-        failing_since: (letter == 'x').then(|| NOW.before(SINCE)),
-        age_ms: if letter == '-' { SINCE.as_millis() as u64 } else { 8_000 },
+        failing_since: (symbol == 'x').then(|| NOW.before(SINCE)),
+        age_ms: if symbol == '-' { SINCE.as_millis() as u64 } else { 8_000 },
         certificate_ends: None,
     }
 }
 
 fn server(name: &str, finding: &vote::Finding, row: &[char], probers: BTreeMap<String, Sight>) -> ServerHealth {
-    let is_marked = row.iter().any(|letter| matches!(letter, 'x' | '~'));
+    let is_marked = row.iter().any(|symbol| matches!(symbol, 'x' | '~'));
     let state = match finding.verdict {
         Some(Verdict::Unavailable) => ServerState::Unavailable,
         Some(Verdict::Unreachable) => ServerState::Unreachable,
@@ -187,7 +187,7 @@ fn server(name: &str, finding: &vote::Finding, row: &[char], probers: BTreeMap<S
         since: (state != ServerState::Ok).then(|| NOW.before(SINCE)),
         evidence,
         clears,
-        no_data: row.contains(&'x') && row.iter().all(|letter| matches!(letter, 'x' | 'o' | ' ')),
+        no_data: row.contains(&'x') && row.iter().all(|symbol| matches!(symbol, 'x' | 'o' | ' ')),
         independent: None,
         host: None,
         probers,

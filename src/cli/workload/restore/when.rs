@@ -70,7 +70,7 @@ fn to_short_age(text: &str) -> String {
     for word in text.strip_suffix(" ago").unwrap_or(text).split_whitespace() {
         let (number, unit) = word.split_at(word.bytes().take_while(u8::is_ascii_digit).count());
         // Do not merge two consecutive numbers. The space makes the result invalid instead.
-        if !number.is_empty() && short.ends_with(|letter: char| letter.is_ascii_digit()) {
+        if !number.is_empty() && short.ends_with(|ch: char| ch.is_ascii_digit()) {
             short.push(' ');
         }
         short.push_str(number);

@@ -36,7 +36,7 @@ pub(super) fn trimmed(text: &str) -> Result<Vec<String>, String> {
 
 /// Splits a string on commas and whitespace.
 pub(super) fn items(text: &str) -> Vec<String> {
-    let items = text.split(|letter: char| letter == ',' || letter.is_whitespace());
+    let items = text.split(|ch: char| ch == ',' || ch.is_whitespace());
     items.filter_map(non_empty).collect()
 }
 

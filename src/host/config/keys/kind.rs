@@ -293,7 +293,6 @@ pub(super) fn is_url(text: &str, schemes: &[&str]) -> bool {
 }
 
 pub(super) fn is_mail_address(text: &str) -> bool {
-    let is_part =
-        |part: &str| !part.is_empty() && !part.contains(|letter: char| letter.is_whitespace() || letter == '@');
+    let is_part = |part: &str| !part.is_empty() && !part.contains(|ch: char| ch.is_whitespace() || ch == '@');
     text.split_once('@').is_some_and(|(who, host)| is_part(who) && is_part(host))
 }

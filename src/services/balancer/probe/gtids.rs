@@ -37,7 +37,7 @@ impl Gtids {
             let uuid = parts.next()?;
             let mut tag = "";
             for part in parts {
-                if part.starts_with(|letter: char| letter.is_ascii_alphabetic() || letter == '_') {
+                if part.starts_with(|ch: char| ch.is_ascii_alphabetic() || ch == '_') {
                     tag = part;
                     continue;
                 }

@@ -86,7 +86,7 @@ const MYSQL_DIALECT: Dialect = Dialect {
 
 /// Parses the leading numbers of a version. For example, `8.0.36-28` becomes (8, 0, 36).
 fn release(version: &str) -> (u32, u32, u32) {
-    let mut numbers = version.split(|letter: char| !letter.is_ascii_digit()).map(|number| number.parse().unwrap_or(0));
+    let mut numbers = version.split(|ch: char| !ch.is_ascii_digit()).map(|number| number.parse().unwrap_or(0));
     let mut next = || numbers.next().unwrap_or(0);
     (next(), next(), next())
 }

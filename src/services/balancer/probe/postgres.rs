@@ -112,9 +112,9 @@ fn replicas(list: &str) -> Result<Vec<Replica>, ProbeError> {
 fn receiver_name(connection: &str, cluster_name: &str) -> String {
     const KEY: &str = "application_name=";
     // Skip matches inside `fallback_application_name`. Its value is the default that is applied below.
-    let mut given = connection.match_indices(KEY).filter(|(at, _)| !connection[..*at].ends_with('_'));
-    let name = given.next().map_or("", |(at, _)| {
-        let rest = &connection[at + KEY.len()..];
+    let mut given = connection.match_indices(KEY).filter(|(offset, _)| !connection[..*offset].ends_with('_'));
+    let name = given.next().map_or("", |(offset, _)| {
+        let rest = &connection[offset + KEY.len()..];
         // A value may contain spaces, but the next parameter's name does not.
         let end = rest.find('=').map_or(rest.len(), |next| rest[..next].rfind([' ', '&']).unwrap_or(next));
         rest[..end].trim_matches('\'')

@@ -53,7 +53,7 @@ impl Session {
                 });
                 let texts = |row: tokio_postgres::SimpleQueryRow| {
                     let names = row.columns().iter().map(|column| column.name().to_lowercase());
-                    names.enumerate().map(|(at, name)| (name, row.get(at).map(str::to_owned))).collect_map()
+                    names.enumerate().map(|(index, name)| (name, row.get(index).map(str::to_owned))).collect_map()
                 };
                 Ok(rows.map(texts).collect())
             }
@@ -74,7 +74,7 @@ fn mysql_texts(row: mysql_async::Row) -> Row {
         other => Some(other.as_sql(true)),
     };
     let names = row.columns_ref().iter().map(|column| column.name_str().to_lowercase());
-    names.enumerate().map(|(at, name)| (name, text(at))).collect_map()
+    names.enumerate().map(|(index, name)| (name, text(index))).collect_map()
 }
 
 async fn mysql(login: &Login, password: Option<&str>) -> Result<Session, ProbeError> {

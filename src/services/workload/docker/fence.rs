@@ -91,7 +91,7 @@ pub(crate) fn original_groups(data: &Path, workload: &Name) -> Result<Vec<PathBu
 /// Returns a reason and a hint if the host cannot fence containers.
 #[doc(hidden)]
 pub fn obstacle(is_root: bool, has_cgroups: bool, kernel: &str) -> Option<(String, &'static str)> {
-    let mut numbers = kernel.split(|letter: char| !letter.is_ascii_digit()).map(|part| part.parse().unwrap_or(0));
+    let mut numbers = kernel.split(|ch: char| !ch.is_ascii_digit()).map(|part| part.parse().unwrap_or(0));
     let version: (u32, u32) = (numbers.next().unwrap_or(0), numbers.next().unwrap_or(0));
     if !is_root {
         let hint = "Run the node as root: postroad service install --user root";

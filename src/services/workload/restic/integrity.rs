@@ -70,7 +70,7 @@ fn found_damage(ended: &RunResult, secrets: Vec<String>) -> Option<Damage> {
     let lines = final_errors(ended);
     let mut corrupt_packs = Vec::new();
     for line in lines.iter().filter(|line| has_any(line, CORRUPT_PACK)) {
-        let mut words = line.split(|letter: char| !letter.is_ascii_alphanumeric());
+        let mut words = line.split(|ch: char| !ch.is_ascii_alphanumeric());
         corrupt_packs.extend(words.find(|word| is_snapshot_id(word)).map(str::to_owned));
     }
     // Ignore errors about the index, because a repair simply rebuilds it.

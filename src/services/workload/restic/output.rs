@@ -25,7 +25,7 @@ impl Release {
     /// Parses the output of `restic version`.
     pub(super) fn parse(line: &[u8]) -> Option<Self> {
         let text = str::from_utf8(line).ok()?.strip_prefix("restic ")?;
-        let mut numbers = text.split(|letter: char| !letter.is_ascii_digit()).map(|digits| digits.parse::<u32>().ok());
+        let mut numbers = text.split(|ch: char| !ch.is_ascii_digit()).map(|digits| digits.parse::<u32>().ok());
         Some(Self(numbers.next()??, numbers.next()??, numbers.next()??))
     }
 }

@@ -19,7 +19,7 @@ fn step(publisher: &mut Publisher, second: u64, event: Event) -> Vec<Effect> {
 #[test]
 fn address_state_combines_probe_results_and_its_nodes_reports() {
     // A letter for each node: `+` reaches node 1, `-` misses it, `.` has no opinion, and `x` has not reported.
-    for (what, letters, second, before, expected) in [
+    for (what, symbols, second, before, expected) in [
         ("a dead host", "x--", 15, Reached, Dead),
         ("probers are still unsure", "x..", 15, Reached, Dead),
         ("one of two hosts", "x-", 15, Reached, Dead),
@@ -34,7 +34,7 @@ fn address_state_combines_probe_results_and_its_nodes_reports() {
         ("the last host", ".xx", 15, Dead, Reached),
     ] {
         let mut agreed = Agreed::default();
-        for number in 1..=letters.len() as u8 {
+        for number in 1..=symbols.len() as u8 {
             let addresses = [(address(number), before)].into();
             agreed.nodes.insert(NodeId(number.into()), DnsNode { addresses, ..DnsNode::default() });
             agreed.members.insert(NodeId(number.into()), true);
@@ -42,10 +42,10 @@ fn address_state_combines_probe_results_and_its_nodes_reports() {
         let mut publisher = Publisher::new(false);
         step(&mut publisher, 0, Event::StateChanged { agreed });
         step(&mut publisher, 0, Event::LeadershipChanged { term: Some(1) });
-        for (number, letter) in (1..).zip(letters.chars()).filter(|(_, letter)| *letter != 'x') {
+        for (number, symbol) in (1..).zip(symbols.chars()).filter(|(_, symbol)| *symbol != 'x') {
             let mut report = IngressReport::default();
-            if letter != '.' {
-                report.reaches.insert(address(1), letter == '+');
+            if symbol != '.' {
+                report.reaches.insert(address(1), symbol == '+');
             }
             step(&mut publisher, second, Event::Reported { from: NodeId(number), report });
         }

@@ -36,8 +36,8 @@ pub(super) fn operations(spec: &WorkloadSpec, status: &WorkloadStatus, now: Wall
 fn steps(names: &[String], current: usize) -> Markup {
     html! {
         ol.stages {
-            @for (at, name) in names.iter().enumerate() {
-                li.done[at < current] aria-current=[(at == current).then_some("step")] { (name) }
+            @for (index, name) in names.iter().enumerate() {
+                li.done[index < current] aria-current=[(index == current).then_some("step")] { (name) }
             }
         }
     }

@@ -86,11 +86,11 @@ pub(super) fn registry_of(host: &str) -> &str {
 
 fn is_host(host: &str) -> bool {
     host.starts_with(|first: char| first.is_ascii_alphanumeric() || first == '[')
-        && host.chars().all(|letter| letter.is_ascii_alphanumeric() || ".-:[]".contains(letter))
+        && host.chars().all(|ch| ch.is_ascii_alphanumeric() || ".-:[]".contains(ch))
 }
 
 fn is_component(part: &str) -> bool {
-    let is_plain = |letter: char| letter.is_ascii_lowercase() || letter.is_ascii_digit();
+    let is_plain = |ch: char| ch.is_ascii_lowercase() || ch.is_ascii_digit();
     let is_separator = |between: &str| matches!(between, "." | "_" | "__") || between.bytes().all(|sign| sign == b'-');
     part.starts_with(is_plain) && part.ends_with(is_plain) && part.split(is_plain).all(is_separator)
 }
@@ -98,7 +98,7 @@ fn is_component(part: &str) -> bool {
 fn is_tag(tag: &str) -> bool {
     (1..=TAG_BYTES_MAX).contains(&tag.len())
         && !tag.starts_with(['.', '-'])
-        && tag.chars().all(|letter| letter.is_ascii_alphanumeric() || "_.-".contains(letter))
+        && tag.chars().all(|ch| ch.is_ascii_alphanumeric() || "_.-".contains(ch))
 }
 
 #[cfg(test)]

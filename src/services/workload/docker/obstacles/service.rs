@@ -172,11 +172,11 @@ fn names_container(value: &Value) -> bool {
 
 /// Parses a duration in Go's syntax, such as `1h2m3.5s` or `500ms`.
 pub(crate) fn duration(text: &str) -> Option<Duration> {
-    let is_digit = |letter: char| letter.is_ascii_digit() || letter == '.';
+    let is_digit = |ch: char| ch.is_ascii_digit() || ch == '.';
     let mut seconds = 0.0;
     let mut rest = Some(text).filter(|text| !text.is_empty())?;
     while !rest.is_empty() {
-        let (number, after) = rest.split_at(rest.find(|letter| !is_digit(letter))?);
+        let (number, after) = rest.split_at(rest.find(|ch| !is_digit(ch))?);
         let (unit, after) = after.split_at(after.find(is_digit).unwrap_or(after.len()));
         let units = [("h", 3_600.0), ("m", 60.0), ("s", 1.0), ("ms", 1e-3), ("µs", 1e-6), ("us", 1e-6), ("ns", 1e-9)];
         seconds += number.parse::<f64>().ok()? * units.iter().find(|(name, _)| *name == unit)?.1;
