@@ -272,12 +272,12 @@ fn print_delivery(report: &Report, progress: &ProgressOutput) {
         progress,
         &format!("transferred {bytes} in each direction in {took}; the SHA-256 matches at both ends"),
     );
-    let answers = format::count(report.answers);
+    let responses = format::count(report.answers);
     let flows = report.clean_ends;
     let stall = milliseconds(report.longest_stall);
     story::observed(
         progress,
-        &format!("{answers} messages were echoed in order, {flows} flows closed cleanly; longest stall {stall} ms"),
+        &format!("{responses} messages were echoed in order, {flows} flows closed cleanly; longest stall {stall} ms"),
     );
     if report.longest_stall > STALL_MAX {
         let allowed = STALL_MAX.as_secs();

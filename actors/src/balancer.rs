@@ -242,18 +242,21 @@ pub async fn start_after(options: Options, handover: &dyn Handover) -> Result<Ba
 
 /// The balancer's actors, in the order in which they start.
 fn children(shared: &Arc<Shared>, nodes: Nodes) -> Vec<ChildSpec> {
-    let of = Arc::clone(shared);
+    let child_shared = Arc::clone(shared);
     // A restarted balancer starts with its most recent node list.
     let listed = Arc::new(Mutex::new(nodes));
     vec![
         ChildSpec::supervisor("probers", Restart::Permanent, |_| Vec::new()),
         ChildSpec::actor("database", Restart::Permanent, move |_| {
             let nodes = lock(&listed).clone();
-            let handler =
-                DatabaseHandler { shared: Arc::clone(&of), listed: Arc::clone(&listed), probers: BTreeMap::new() };
-            let successor = lock(&of.successor).take();
-            let mut balancer = successor.unwrap_or_else(|| of.behavior(nodes));
-            balancer.agree(lock(&of.agreed_epochs).clone());
+            let handler = DatabaseHandler {
+                shared: Arc::clone(&child_shared),
+                listed: Arc::clone(&listed),
+                probers: BTreeMap::new(),
+            };
+            let successor = lock(&child_shared.successor).take();
+            let mut balancer = successor.unwrap_or_else(|| child_shared.behavior(nodes));
+            balancer.agree(lock(&child_shared.agreed_epochs).clone());
             Ok((balancer, handler))
         }),
     ]
@@ -286,11 +289,11 @@ impl DatabaseHandler {
             }
             let child = format!("{node}-{}", self.shared.probers.fetch_add(1, Ordering::Relaxed));
             let shared = Arc::clone(&self.shared);
-            let of = node.clone();
-            let at = address.clone();
+            let node_name = node.clone();
+            let node_address = address.clone();
             supervisor.add_actor(&child, Restart::Permanent, move |_| {
-                let prober = Prober::new(of.clone(), at.clone(), &shared.config.settings);
-                Ok((prober, ProberHandler::new(&shared, of.clone(), at.clone())))
+                let prober = Prober::new(node_name.clone(), node_address.clone(), &shared.config.settings);
+                Ok((prober, ProberHandler::new(&shared, node_name.clone(), node_address.clone())))
             })?;
             self.probers.insert(node, (address, child));
         }

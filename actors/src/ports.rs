@@ -237,14 +237,14 @@ impl FlooredClock {
         self.wall().since(self.inner.wall())
     }
 
-    /// Measures how far the host's clock and this clock are ahead of the leader's time. `made` is the leader's time in
-    /// a message that just arrived and was in transit for at most `age_max`, unless a node was frozen.
-    pub(crate) fn compare(&self, made: WallTime, age_max: Duration) {
-        let latest = lock(&self.leader_time).bound(self.inner.now(), made.after(age_max));
+    /// Measures how far the host's clock and this clock are ahead of the leader's time. `sent_at` is the leader's time
+    /// in a message that just arrived and was in transit for at most `age_max`, unless a node was frozen.
+    pub(crate) fn compare(&self, sent_at: WallTime, age_max: Duration) {
+        let latest = lock(&self.leader_time).bound(self.inner.now(), sent_at.after(age_max));
         for (wall, measured) in [(self.inner.wall(), &self.host_ahead_ms), (self.wall(), &self.own_ahead_ms)] {
-            let ahead_max = wall.0.cast_signed().saturating_sub(made.0.cast_signed());
+            let ahead_max = wall.0.cast_signed().saturating_sub(sent_at.0.cast_signed());
             let ahead_min =
-                ahead_max.saturating_sub((latest.since(made).as_millis() as u64).try_into().unwrap_or(i64::MAX));
+                ahead_max.saturating_sub((latest.since(sent_at).as_millis() as u64).try_into().unwrap_or(i64::MAX));
             // The last measurement is kept if it lies in the possible range, and otherwise moves to the nearer bound.
             let narrowed = |ahead: i64| Some(ahead.clamp(ahead_min, ahead_max));
             let _ = measured.fetch_update(Ordering::Relaxed, Ordering::Relaxed, narrowed);

@@ -383,8 +383,8 @@ impl NodeHandle {
 
     /// The highest format level on the node's disk.
     pub fn stored_level(&self) -> Result<Level, ConsensusError> {
-        let of_group = self.control().consensus.as_ref().map(Consensus::stored_level).transpose()?;
-        Ok(snapshot::stored_level(&self.context().store)?.max(of_group.unwrap_or_default()))
+        let consensus_level = self.control().consensus.as_ref().map(Consensus::stored_level).transpose()?;
+        Ok(snapshot::stored_level(&self.context().store)?.max(consensus_level.unwrap_or_default()))
     }
 
     /// The node's actors.

@@ -136,8 +136,8 @@ pub fn status(components: &Components, facts: Option<LeaderFacts>, rows: &[Actor
 fn applied(reports: &BTreeMap<NodeId, FleetReport>) -> BTreeMap<NodeId, Version> {
     let mut applied: BTreeMap<NodeId, Version> = BTreeMap::new();
     for (node, report) in reports {
-        for (of, version) in report.applied.iter().chain([(node, &report.snapshot)]) {
-            let newest = applied.entry(*of).or_default();
+        for (member, version) in report.applied.iter().chain([(node, &report.snapshot)]) {
+            let newest = applied.entry(*member).or_default();
             *newest = (*newest).max(*version);
         }
     }

@@ -118,9 +118,9 @@ fn without_middle(text: &str, max: usize) -> String {
     if text.len() <= max {
         return text.to_owned();
     }
-    let Some(room) = max.checked_sub(GAP.len()) else { return first_words(text, max).to_owned() };
-    let head = first_words(text, room / 2);
-    let (before, tail) = text.split_at(text.ceil_char_boundary(text.len() - (room - head.len())));
+    let Some(budget) = max.checked_sub(GAP.len()) else { return first_words(text, max).to_owned() };
+    let head = first_words(text, budget / 2);
+    let (before, tail) = text.split_at(text.ceil_char_boundary(text.len() - (budget - head.len())));
     let tail = if before.ends_with(' ') { tail } else { tail.split_once(' ').map_or(tail, |(_, words)| words) };
     [head, GAP, tail].concat()
 }

@@ -357,16 +357,16 @@ impl Vote<'_> {
     fn finding(&self, number: usize, claims_count: &[bool], trusted: &[usize]) -> Finding {
         let subject = &self.subjects[number];
         let accusers = self.accusers(number, claims_count);
-        let of_checkers = || self.about[number].iter().filter(|(prober, _)| trusted.contains(prober));
-        let checker_misses = of_checkers().any(|(_, opinion)| *opinion == Opinion::Missed);
-        let checker_reaches = of_checkers().any(|(_, opinion)| opinion.is_reached());
+        let checker_opinions = || self.about[number].iter().filter(|(prober, _)| trusted.contains(prober));
+        let checker_misses = checker_opinions().any(|(_, opinion)| *opinion == Opinion::Missed);
+        let checker_reaches = checker_opinions().any(|(_, opinion)| opinion.is_reached());
         // A blocked server stays blocked while the checkers report nothing about it (MH-22). If any checker is
         // distrusted, the lack of reports is not enough, and a trusted checker must have an opinion of the server
         // (MH-15).
         let is_none_suspended =
             || !trusted.is_empty() && trusted.len() == self.probers.iter().filter(|prober| prober.is_checker).count();
         let still_blocked =
-            subject.verdict == Some(Verdict::Blocked) && (of_checkers().next().is_some() || is_none_suspended());
+            subject.verdict == Some(Verdict::Blocked) && (checker_opinions().next().is_some() || is_none_suspended());
         let is_blocked = !subject.is_checker && !checker_reaches && (checker_misses || still_blocked);
         let verdict = if subject.is_healthy == Some(false) {
             Some(Verdict::Unavailable)

@@ -272,8 +272,8 @@ impl SimData {
 
     /// Records that the operator ordered a restore on this host. The next start may see either this restore point or
     /// the previous files.
-    pub fn allow_restore(&self, host: Host, moment: Image) {
-        self.truth().restoring = Some((host, moment));
+    pub fn allow_restore(&self, host: Host, restore_image: Image) {
+        self.truth().restoring = Some((host, restore_image));
     }
 
     pub fn harm(&self, host: Host, harm: Harm) {
@@ -326,8 +326,8 @@ impl SimData {
     pub fn moment_of(&self, image: &Image) -> Result<Instant, String> {
         let truth = self.truth();
         // An owner may send its restored files before the program has started on them.
-        if let Some((restored, moment)) = &truth.restoring
-            && moment == image
+        if let Some((restored, restore_image)) = &truth.restoring
+            && restore_image == image
             && truth.image(*restored) == *image
         {
             return Ok(Instant::now());

@@ -426,11 +426,11 @@ impl ActiveFaults {
                 _ => None,
             });
             machine.disk.delay_commits(delays.max().map(Duration::from_millis));
-            let of_engine = self.present.values().find_map(|fault| match fault {
+            let engine_fault = self.present.values().find_map(|fault| match fault {
                 Fault::Engine { host, how, .. } if *host == index => Some(*how),
                 _ => None,
             });
-            world.engines.fail(machine.host, of_engine);
+            world.engines.fail(machine.host, engine_fault);
             let processor = self.present.iter().find_map(|(number, fault)| match fault {
                 Fault::Overload { hosts, millicores, wait_ms, .. } if hosts.contains(&index) => {
                     Some(Processor { number: *number, millicores: *millicores, wait_ms: (0, *wait_ms) })

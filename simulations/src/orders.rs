@@ -68,20 +68,20 @@ impl Orders {
         }
         let mut rng = StdRng::seed_from_u64(seed ^ 0x6F72_6465_7273);
         // The first orders are placed immediately, and renewals start after half a minute.
-        let of_leader = |kind, rng: &mut StdRng| {
+        let leader_fault = |kind, rng: &mut StdRng| {
             let at_ms = if rng.random_bool(0.5) { 0 } else { 20_000 };
             Trouble { at_ms, for_ms: rng.random_range(10_000..12_000), kind }
         };
-        let of_authority = |rng: &mut StdRng| {
+        let authority_fault = |rng: &mut StdRng| {
             let at_ms = if rng.random_bool(0.5) { 0 } else { rng.random_range(0..35_000) };
             let kind = TroubleKind::Authority(AuthorityFault::ALL[rng.random_range(0..AuthorityFault::ALL.len())]);
             Trouble { at_ms, for_ms: rng.random_range(2_000..25_000), kind }
         };
         let troubles = match seed / ORDERS_EVERY % 4 {
             // No other fault, because only a name without failures is due soon enough for the next leader to order it.
-            0 => vec![of_leader(TroubleKind::LeaderIsCutOff, &mut rng)],
-            1 => (0..3).map(|_| of_authority(&mut rng)).collect(),
-            2 => vec![of_leader(TroubleKind::LeaderCrashes, &mut rng), of_authority(&mut rng)],
+            0 => vec![leader_fault(TroubleKind::LeaderIsCutOff, &mut rng)],
+            1 => (0..3).map(|_| authority_fault(&mut rng)).collect(),
+            2 => vec![leader_fault(TroubleKind::LeaderCrashes, &mut rng), authority_fault(&mut rng)],
             // Another leader has to finish this order. The node therefore stays down for as long as other faults could
             // get it re-elected, and the CA has no fault that could delay the validation that triggers the crash.
             _ => vec![Trouble { at_ms: 0, for_ms: LONG_CRASH_MS, kind: TroubleKind::LeaderCrashes }],

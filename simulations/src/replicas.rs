@@ -179,7 +179,7 @@ impl SimReplicas {
     ) -> SimReplicaRunner {
         let mut truth = self.truth();
         truth.networks.insert(host, network);
-        for (_, replica) in truth.running.iter().filter(|((of, _), _)| *of == host) {
+        for (_, replica) in truth.running.iter().filter(|((replica_host, _), _)| *replica_host == host) {
             replica.0.has_network.notify_one();
         }
         let mut data = truth.data.on(host);
@@ -282,11 +282,11 @@ impl SimReplicas {
     pub(crate) fn crash(&self, host: Host) {
         let mut truth = self.truth();
         truth.one_offs.iter().for_each(|one_off| one_off.crash(host));
-        truth.running.retain(|(of, _), replica| {
-            if *of == host {
+        truth.running.retain(|(replica_host, _), replica| {
+            if *replica_host == host {
                 replica.signal(Signal::Crash);
             }
-            *of != host
+            *replica_host != host
         });
     }
 }

@@ -342,9 +342,9 @@ impl Simulation {
             Fault::Update { crashes_after_ms } => self.begin_update(crashes_after_ms),
             Fault::Deploy(deploy) => deploy.propose(number, &self.world),
             Fault::Data(event) => self.begin_data_event(number, event),
-            of_paths => {
-                let end = now + of_paths.lasts();
-                self.faults.begin(number, of_paths, &self.world);
+            path_fault => {
+                let end = now + path_fault.lasts();
+                self.faults.begin(number, path_fault, &self.world);
                 self.plan(end, Step::End(number));
             }
         }

@@ -113,8 +113,8 @@ async fn rest(fleet: &Fleet, meter: &Meter, column: &mut Column) -> Result<(), S
     }
     let traffic = meter.take();
     let [drafted, built, signatures] = work_since(fleet, work);
-    let of = |index: usize| traffic.get(&fleet.world.hosts[index].host).copied().unwrap_or_default();
-    let nodes = || size.plain_nodes().map(of);
+    let host_traffic = |index: usize| traffic.get(&fleet.world.hosts[index].host).copied().unwrap_or_default();
+    let nodes = || size.plain_nodes().map(host_traffic);
     let mean = |sum: u64| sum / size.plain_nodes().len() as u64;
     column.add(
         "at rest: a node sends, B/s",
@@ -123,13 +123,13 @@ async fn rest(fleet: &Fleet, meter: &Meter, column: &mut Column) -> Result<(), S
     );
     column.add("  packets a minute", mean(nodes().map(|traffic| traffic.sent.packets).sum()), Goal::Flat);
     column.add("  and receives, B/s", mean(nodes().map(|traffic| traffic.received.bytes).sum()) / seconds, Goal::Flat);
-    let busiest = size.plain_nodes().max_by_key(|node| of(*node).sent.bytes).ok_or("all nodes are relays")?;
-    column.add("the busiest node sends, B/s", of(busiest).sent.bytes / seconds, Goal::AtMost(2_000));
-    let relay = (CONTROLS..size.relays).map(|relay| of(relay).sent.bytes).max().unwrap_or_default();
+    let busiest = size.plain_nodes().max_by_key(|node| host_traffic(*node).sent.bytes).ok_or("all nodes are relays")?;
+    column.add("the busiest node sends, B/s", host_traffic(busiest).sent.bytes / seconds, Goal::AtMost(2_000));
+    let relay = (CONTROLS..size.relays).map(|relay| host_traffic(relay).sent.bytes).max().unwrap_or_default();
     column.add("the busiest relay sends, B/s", relay / seconds, Goal::Linear);
     let leader = fleet.world.leader().ok_or("there is no leader")?;
-    let sent = of(leader).sent;
-    let received = of(leader).received;
+    let sent = host_traffic(leader).sent;
+    let received = host_traffic(leader).received;
     column.add("the leader sends and receives, B/s", (sent.bytes + received.bytes) / seconds, Goal::Linear);
     column.add("  packets a second", (sent.packets + received.packets) / seconds, Goal::Linear);
     column.add("snapshots drafted or built in a minute", drafted + built, Goal::AtMost(0));
@@ -179,8 +179,8 @@ async fn add_link(fleet: &Fleet, column: &mut Column) -> Result<(), String> {
     let disturbed = others.filter(|node| after[*node].0 != before[*node].0).count();
     column.add("nodes that get a snapshot, beside ends and relays", disturbed as u64, Goal::AtMost(0));
     let received = |node: usize| after[node].1.saturating_sub(before[node].1);
-    let of_ends = received(consumer).max(received(target));
-    column.add("bytes from control nodes to an end", of_ends, Goal::AtMost(4_000));
+    let end_received = received(consumer).max(received(target));
+    column.add("bytes from control nodes to an end", end_received, Goal::AtMost(4_000));
     column.add("  to a relay", (0..size.relays).map(received).max().unwrap_or_default(), Goal::AtMost(2_500));
     let [drafted, built, signatures] = work_since(fleet, work);
     let concerned = size.relays as u64 + 2;

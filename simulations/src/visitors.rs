@@ -220,14 +220,14 @@ impl SimIngress {
         let (Connection::Stream(mut stream) | Connection::Http2(mut stream)) = connection;
         visit.admitted = (stream.node == self.node.me).then(|| self.node.now());
         let request = visit.request();
-        let mut answer = Vec::new();
+        let mut response = Vec::new();
         let exchange = async {
             let written = stream.write(request.as_bytes()).await;
             let written = written.map_err(|error| Unanswered::Unsent(Box::new(visit), error.to_string()))?;
             // If the rest cannot be written, the next read reports why.
             let _ = stream.write_all(&request.as_bytes()[written..]).await;
-            while !answer.ends_with(END) {
-                match stream.read_buf(&mut answer).await {
+            while !response.ends_with(END) {
+                match stream.read_buf(&mut response).await {
                     Ok(1..) => {}
                     Ok(0) => return Err(Unanswered::Sent("the connection was closed".to_owned())),
                     Err(_) if stream.was_refused() => return Err(Unanswered::Refused),
@@ -237,7 +237,7 @@ impl SimIngress {
             Ok(())
         };
         timeout(RESPONSE_TIMEOUT, exchange).await.unwrap_or(Err(Unanswered::Late))?;
-        let status = visit.status(&answer).expect("the response matches the current request");
+        let status = visit.status(&response).expect("the response matches the current request");
         if let Some(pool) = &forwarder.http1 {
             pool.put(stream);
         }

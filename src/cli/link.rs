@@ -189,11 +189,11 @@ fn list(context: &Context) -> Result<Output, Failure> {
     let mut table = Table::new(["link", "from", "to", ">spread", "made"]);
     for link in &list.links {
         let options = LinkOptions::from(link);
-        let made = match link.made {
-            Some(made) => format::relative_time(made, now()),
+        let created = match link.made {
+            Some(time) => format::relative_time(time, now()),
             None => "-".to_owned(),
         };
-        table.row([link.name.clone(), options.listeners(), options.target(), link.spread.to_string(), made]);
+        table.row([link.name.clone(), options.listeners(), options.target(), link.spread.to_string(), created]);
     }
     output.human = if table.is_empty() && !output.warnings.is_empty() {
         // The warning explains why the cluster may have links that this node does not know.
@@ -208,8 +208,8 @@ fn list(context: &Context) -> Result<Output, Failure> {
 
 fn show(context: &Context, name: &str) -> Result<Output, Failure> {
     let (link, output) = context.call(endpoint::LINK_SHOW.request(segment(name)?))?;
-    let made = match link.made {
-        Some(made) => format::relative_time(made, now()),
+    let created = match link.made {
+        Some(time) => format::relative_time(time, now()),
         None => "unknown on this node".to_owned(),
     };
     let heading = context.style.heading(&link.name);
@@ -223,7 +223,7 @@ fn show(context: &Context, name: &str) -> Result<Output, Failure> {
             lines.push(format!("  {label:<6} {text}"));
         }
     }
-    lines.push(format!("  made   {made}"));
+    lines.push(format!("  made   {created}"));
     lines.append(&mut sentences);
     lines.push("To see its flows and relays, run this on one of its nodes: postroad status --verbose".to_owned());
     Ok(Output { human: lines.join("\n"), ..output })

@@ -152,8 +152,8 @@ fn set(context: &Context, name: &Name, file: Option<&Path>, following: &Followin
     let mut results = Vec::new();
     for (entry, workloads) in by_entry {
         let followed = follow_all(context, &workloads, entry, following)?;
-        if let Value::Array(answers) = followed.data {
-            results.extend(answers);
+        if let Value::Array(responses) = followed.data {
+            results.extend(responses);
         }
         lines.push(followed.human);
         output.warnings.extend(followed.warnings);

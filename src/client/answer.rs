@@ -23,10 +23,10 @@ pub fn read_for<A: DeserializeOwned>(_: &Request<A>, output: &Output) -> Result<
     read(output)
 }
 
-fn malformed(error: &serde_json::Error, answer: &Value) -> Failure {
+fn malformed(error: &serde_json::Error, response: &Value) -> Failure {
     Failure::failed("ANSWER_MALFORMED", format!("the node's response has an unknown format: {error}"))
         .hint("Use the same release of postroad as the node. To see the response in the error details, add --json")
-        .details(serde_json::json!({ "answer": answer }))
+        .details(serde_json::json!({ "answer": response }))
 }
 
 fn note(unknown_values: BTreeSet<String>) {

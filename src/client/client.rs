@@ -225,7 +225,7 @@ impl Client {
         let mut response = loop {
             match exchange(&self.connector, method, path, body, known).await {
                 Err(failure) if self.connector.should_try_next_host(&failure, &mut asked) => {}
-                answer => break answer,
+                response => break response,
             }
         };
         // An older node may only know this route by its old path.
@@ -268,8 +268,8 @@ impl Client {
     }
 }
 
-fn without_tag(answer: Tagged) -> Output {
-    answer.map(|(output, _tag)| output).unwrap_or_default()
+fn without_tag(response: Tagged) -> Output {
+    response.map(|(output, _tag)| output).unwrap_or_default()
 }
 
 fn too_old(unknown: &Failure) -> Failure {

@@ -94,11 +94,11 @@ pub(crate) async fn upgrade(connector: &Connector, call: &Call, protocol: &str) 
 }
 
 async fn switch(stream: UnixStream, request: Request<Full<Bytes>>, place: &str) -> Result<Upgraded, Failure> {
-    let answer = postroad_http::send(stream, request).await.map_err(|error| no_response_error(place, &error))?;
-    if answer.status() == StatusCode::SWITCHING_PROTOCOLS {
-        return answer.upgrade().await.map_err(|error| no_response_error(place, &error));
+    let response_head = postroad_http::send(stream, request).await.map_err(|error| no_response_error(place, &error))?;
+    if response_head.status() == StatusCode::SWITCHING_PROTOCOLS {
+        return response_head.upgrade().await.map_err(|error| no_response_error(place, &error));
     }
-    let response = answer.read(envelope::BYTES_MAX).await.map_err(|error| no_response_error(place, &error))?;
+    let response = response_head.read(envelope::BYTES_MAX).await.map_err(|error| no_response_error(place, &error))?;
     envelope::parse(response.status().as_u16(), response.body())?;
     Err(Failure::failed("ANSWER_MALFORMED", "the node's response is not a stream"))
 }

@@ -48,10 +48,10 @@ pub(super) async fn show(fleet: &mut Fleet, progress: &ProgressOutput, ingress: 
     let rollout = rolled_back(fleet).await?;
     let took = began.elapsed();
     drop(asking);
-    let (longest, answers, lost) = client.await.unwrap_or_default();
+    let (longest, responses, lost) = client.await.unwrap_or_default();
     let failed = rollout.revision;
     let restored = rollout.target();
-    let requests = describe_requests(longest, answers, lost);
+    let requests = describe_requests(longest, responses, lost);
     story::observed(
         progress,
         &format!("rolled back to revision {restored} after {}: {requests}", story::seconds(took)),
@@ -61,7 +61,7 @@ pub(super) async fn show(fleet: &mut Fleet, progress: &ProgressOutput, ingress: 
         "restored": restored,
         "took_ms": milliseconds(took),
         "longest_answer_ms": milliseconds(longest),
-        "answers": answers,
+        "answers": responses,
         "lost": lost,
     }))
 }
@@ -69,15 +69,15 @@ pub(super) async fn show(fleet: &mut Fleet, progress: &ProgressOutput, ingress: 
 /// Sends requests until told to stop. Returns the longest response time, and the numbers of successes and failures.
 fn client(port: u16, keep_running: &AtomicBool) -> (Duration, u64, u64) {
     let mut longest = Duration::ZERO;
-    let mut answers = 0;
+    let mut responses = 0;
     let mut lost = 0;
     while keep_running.load(Ordering::Relaxed) {
         let asked = Instant::now();
-        *if request_epoch(port).is_some() { &mut answers } else { &mut lost } += 1;
+        *if request_epoch(port).is_some() { &mut responses } else { &mut lost } += 1;
         longest = longest.max(asked.elapsed());
         sleep(REQUEST_INTERVAL);
     }
-    (longest, answers, lost)
+    (longest, responses, lost)
 }
 
 async fn rolled_back(fleet: &mut Fleet) -> Result<RolloutStatus, Failure> {

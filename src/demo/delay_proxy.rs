@@ -74,9 +74,9 @@ async fn forward(network: SystemNetwork, listener: Socket, to: SocketAddr, durat
             }
             let socket = network.udp_bind((Ipv4Addr::LOCALHOST, 0).into()).ok()?;
             let home = Arc::clone(&listener);
-            let answers = Arc::clone(&socket);
+            let reply_socket = Arc::clone(&socket);
             let back =
-                back.spawn(async move { pass(&answers, duration, |_| Some((Arc::clone(&home), address))).await });
+                back.spawn(async move { pass(&reply_socket, duration, |_| Some((Arc::clone(&home), address))).await });
             known.insert(address, Node { socket, heard: Instant::now(), back });
         }
         let node = known.get_mut(&address)?;

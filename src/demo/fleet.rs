@@ -342,8 +342,8 @@ impl Step {
             let hint = format!("See the node's log: {}", self.log.display());
             Failure::failed("DEMO_STEP_FAILED", format!("{what} {said}")).hint(hint)
         };
-        let answer = child::run(self.command, self.place, WAIT_TIMEOUT).await;
-        let response = answer.map_err(|error| failed(format!("could not be run: {error}")))?;
+        let result = child::run(self.command, self.place, WAIT_TIMEOUT).await;
+        let response = result.map_err(|error| failed(format!("could not be run: {error}")))?;
         let Some(status) = response.status else {
             return Err(failed(format!("timed out after {} s", WAIT_TIMEOUT.as_secs())));
         };

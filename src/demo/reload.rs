@@ -37,9 +37,10 @@ pub(super) async fn reload(
     traffic.begin_window();
     let began = Instant::now();
     let step = |node| fleet.step(node, &["node", "reload"], None);
-    let answers: [_; 2] = tokio::try_join!(step(CONSUMER)?.run(), step(TARGET)?.run())?.into();
+    let responses: [_; 2] = tokio::try_join!(step(CONSUMER)?.run(), step(TARGET)?.run())?.into();
     let took = began.elapsed();
-    let [kept, reset] = ["kept", "reset"].map(|key| answers.iter().filter_map(|answer| answer[key].as_u64()).sum());
+    let [kept, reset] =
+        ["kept", "reset"].map(|key| responses.iter().filter_map(|response| response[key].as_u64()).sum());
     fleet.wait_until(CONSUMER, "the new circuit has a spare path", WAIT_TIMEOUT, NodeStatus::has_spares).await?;
     let_traffic_run(fleet, traffic, TRAFFIC_AFTER).await?;
     let gap = traffic.window();

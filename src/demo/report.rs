@@ -216,17 +216,17 @@ impl Report {
     /// Checks that all bytes arrived intact and all flows closed cleanly. A busy machine can cause a stall, but not
     /// these faults.
     pub(super) fn check_delivery(&self) -> Result<(), Failure> {
-        let of = |wanted: fn(&Fault) -> bool| {
+        let summarize = |wanted: fn(&Fault) -> bool| {
             let messages: Vec<&str> = self.faults.iter().filter(|fault| wanted(fault)).map(Fault::message).collect();
             let more = messages.len().saturating_sub(FAULTS_SHOWN);
             let more = if more > 0 { format!("; and {more} more") } else { String::new() };
             messages[..messages.len().min(FAULTS_SHOWN)].join("; ") + &more
         };
-        let bytes = of(|fault| matches!(fault, Fault::Bytes(_)));
+        let bytes = summarize(|fault| matches!(fault, Fault::Bytes(_)));
         if !bytes.is_empty() {
             return Err(Failure::failed("DEMO_BYTES_WRONG", bytes));
         }
-        let endings = of(|fault| matches!(fault, Fault::Ending(_)));
+        let endings = summarize(|fault| matches!(fault, Fault::Ending(_)));
         if !endings.is_empty() {
             return Err(Failure::failed("DEMO_ENDINGS_WRONG", endings));
         }

@@ -76,8 +76,8 @@ async fn show_progress(traffic: Arc<Traffic>, progress: ProgressOutput) {
         let share = traffic.share();
         let bytes = share * (traffic.upload.bytes + traffic.download.bytes) as f64;
         let speed = format::bytes((bytes / began.elapsed().as_secs_f64().max(0.1)) as u64);
-        let answers = format::count(traffic.answers.load(Ordering::Relaxed));
-        progress.progress(share, &format!("{:.0} % · {speed}/s · {answers} messages echoed", share * 100.0));
+        let responses = format::count(traffic.answers.load(Ordering::Relaxed));
+        progress.progress(share, &format!("{:.0} % · {speed}/s · {responses} messages echoed", share * 100.0));
         sleep(CHECK_INTERVAL).await;
     }
     progress.end_progress();

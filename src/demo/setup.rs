@@ -153,17 +153,17 @@ async fn join(fleet: &Fleet, names: &[&str], seeds: &[String], fingerprint: &str
 /// Runs steps in parallel, and returns their results in order.
 async fn all(steps: impl Iterator<Item = Result<Step, Failure>>) -> Result<Vec<Value>, Failure> {
     let steps = steps.collect::<Result<Vec<_>, _>>()?;
-    let mut answers = vec![Value::Null; steps.len()];
+    let mut responses = vec![Value::Null; steps.len()];
     let mut running = JoinSet::new();
     for (number, step) in steps.into_iter().enumerate() {
         running.spawn(async move { (number, step.run().await) });
     }
     while let Some(ended) = running.join_next().await {
         let ended = ended.map_err(|error| Failure::failed("DEMO_STEP_FAILED", format!("a step failed: {error}")));
-        let (number, answer) = ended?;
-        answers[number] = answer?;
+        let (number, response) = ended?;
+        responses[number] = response?;
     }
-    Ok(answers)
+    Ok(responses)
 }
 
 async fn link(fleet: &mut Fleet, target_port: u16) -> Result<(), Failure> {
@@ -186,8 +186,8 @@ async fn link(fleet: &mut Fleet, target_port: u16) -> Result<(), Failure> {
     Ok(())
 }
 
-fn text(answer: &Value, key: &str, name: &str) -> Result<String, Failure> {
-    answer[key].as_str().map(str::to_owned).ok_or_else(|| {
-        Failure::failed("DEMO_STEP_FAILED", format!("the response from {name} is missing `{key}`: {answer}"))
+fn text(response: &Value, key: &str, name: &str) -> Result<String, Failure> {
+    response[key].as_str().map(str::to_owned).ok_or_else(|| {
+        Failure::failed("DEMO_STEP_FAILED", format!("the response from {name} is missing `{key}`: {response}"))
     })
 }

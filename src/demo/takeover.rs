@@ -87,7 +87,7 @@ pub(super) fn request_epoch(port: u16) -> Option<u64> {
 fn client(port: u16) -> JoinHandle<(Duration, u64, u64)> {
     spawn(move || {
         let mut longest = Duration::ZERO;
-        let mut answers = 0;
+        let mut responses = 0;
         let mut lost = 0;
         let began = Instant::now();
         let mut first = None;
@@ -96,7 +96,7 @@ fn client(port: u16) -> JoinHandle<(Duration, u64, u64)> {
             let asked = Instant::now();
             match request_epoch(port) {
                 Some(epoch) => {
-                    answers += 1;
+                    responses += 1;
                     if *first.get_or_insert(epoch) != epoch {
                         next.get_or_insert_with(Instant::now);
                     }
@@ -106,7 +106,7 @@ fn client(port: u16) -> JoinHandle<(Duration, u64, u64)> {
             longest = longest.max(asked.elapsed());
             sleep(REQUEST_INTERVAL);
         }
-        (longest, answers, lost)
+        (longest, responses, lost)
     })
 }
 
@@ -153,16 +153,16 @@ pub(super) async fn show(fleet: &mut Fleet, progress: &ProgressOutput) -> Result
     while !client.is_finished() {
         tokio::time::sleep(REQUEST_INTERVAL).await;
     }
-    let (longest, answers, lost) = client.join().unwrap_or_default();
+    let (longest, responses, lost) = client.join().unwrap_or_default();
     let to = next_node(fleet, &node).await?;
     fleet.start(&node)?;
-    story::observed(progress, &format!("it failed over to {to}: {}", describe_requests(longest, answers, lost)));
-    Ok(Some((Takeover { from: node, to, longest, answers, lost }, ingress)))
+    story::observed(progress, &format!("it failed over to {to}: {}", describe_requests(longest, responses, lost)));
+    Ok(Some((Takeover { from: node, to, longest, answers: responses, lost }, ingress)))
 }
 
 /// Summarizes a client's results, as part of a sentence.
-pub(super) fn describe_requests(longest: Duration, answers: u64, lost: u64) -> String {
-    let requests = format::count(answers + lost);
+pub(super) fn describe_requests(longest: Duration, responses: u64, lost: u64) -> String {
+    let requests = format::count(responses + lost);
     format!("{lost} of {requests} requests failed, and the slowest took {}", story::seconds(longest))
 }
 
@@ -178,7 +178,7 @@ async fn next_node(fleet: &mut Fleet, killed: &str) -> Result<String, Failure> {
     }
 }
 
-pub(super) fn status(answer: &serde_json::Value) -> Result<WorkloadStatus, Failure> {
-    let workload = tolerant::known::<Workload>(answer).ok().and_then(|workload| workload.status);
+pub(super) fn status(response: &serde_json::Value) -> Result<WorkloadStatus, Failure> {
+    let workload = tolerant::known::<Workload>(response).ok().and_then(|workload| workload.status);
     workload.ok_or_else(|| Failure::failed("DEMO_STATUS_UNKNOWN", format!("{SERVICE} has an unknown status")))
 }

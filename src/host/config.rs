@@ -338,10 +338,10 @@ fn unexpanded(data: &Path) -> Option<String> {
 /// Resolves the balancers' file paths. Relative paths are relative to the directory of the file at `path`.
 fn balancers(path: &Path, named: BTreeMap<String, Value>) -> BTreeMap<Name, PathBuf> {
     let folder = path.parent().unwrap_or(Path::new(""));
-    let of = |(name, file): (String, Value)| {
+    let parse_entry = |(name, file): (String, Value)| {
         (name.parse().expect("the list's names were checked"), folder.join(file.to_string()))
     };
-    named.into_iter().map(of).collect()
+    named.into_iter().map(parse_entry).collect()
 }
 
 /// Returns the file's path and content. The content is `None` if the default file does not exist.

@@ -134,12 +134,12 @@ impl LoggedBody {
 
     /// Handles a failure of the content. A gRPC client still receives the reason in the trailers.
     fn fail(&mut self, error: ContentError) -> Result<Frame<Bytes>, ContentError> {
-        let of_client = error.downcast_ref::<BodyError>().copied();
+        let client_error = error.downcast_ref::<BodyError>().copied();
         if let Some(entry) = &mut self.entry {
-            let prefix = if of_client.is_some() { "" } else { "incomplete response from the replica: " };
+            let prefix = if client_error.is_some() { "" } else { "incomplete response from the replica: " };
             entry.reason = Some(format!("{prefix}{error}"));
         }
-        let status = of_client.map_or(StatusCode::BAD_GATEWAY, BodyError::status);
+        let status = client_error.map_or(StatusCode::BAD_GATEWAY, BodyError::status);
         if self.is_call { Ok(Frame::trailers(grpc::trailers(status))) } else { Err(error) }
     }
 }

@@ -51,12 +51,12 @@ impl Unwritten {
 
     /// Returns `Ready` when the next chunk of the response may be read.
     pub(crate) fn poll_capacity(&self, waker: &Context<'_>) -> Poll<()> {
-        let has_room = || self.bytes.load(Ordering::Relaxed) < SMALL_READ_BYTES / 2;
-        if has_room() || !is_congested() {
+        let has_capacity = || self.bytes.load(Ordering::Relaxed) < SMALL_READ_BYTES / 2;
+        if has_capacity() || !is_congested() {
             return Poll::Ready(());
         }
         self.body.register(waker.waker());
-        if has_room() { Poll::Ready(()) } else { Poll::Pending }
+        if has_capacity() { Poll::Ready(()) } else { Poll::Pending }
     }
 }
 

@@ -121,8 +121,8 @@ fn cpu_quota(groups: &[PathBuf]) -> f64 {
 /// kernel reclaims them first.
 fn memory(meminfo: &str, groups: &[PathBuf]) -> Supply {
     let kibibytes = field(meminfo, "MemAvailable:").zip(field(meminfo, "MemTotal:"));
-    let of_host = kibibytes.map(|(left, total)| Supply { left: left << 10, total: total << 10 });
-    let of_group = |group: &PathBuf| {
+    let host_supply = kibibytes.map(|(left, total)| Supply { left: left << 10, total: total << 10 });
+    let cgroup_supply = |group: &PathBuf| {
         let number = |name: &str| text(group.join(name)).trim().parse::<u64>().ok();
         let total = number("memory.max")?;
         let used = number("memory.current")?;
@@ -130,7 +130,7 @@ fn memory(meminfo: &str, groups: &[PathBuf]) -> Supply {
         let cached = CACHES.iter().filter_map(|name| field(&stat, name)).reduce(u64::saturating_add)?;
         Some(Supply { left: total.saturating_sub(used.saturating_sub(cached)), total })
     };
-    groups.iter().filter_map(of_group).chain(of_host).min_by_key(|supply| supply.left).unwrap_or_default()
+    groups.iter().filter_map(cgroup_supply).chain(host_supply).min_by_key(|supply| supply.left).unwrap_or_default()
 }
 
 /// Measures the host's capacity. Replicas run outside the node's own cgroup, so only the `root` cgroup applies, which

@@ -246,9 +246,9 @@ impl Supervisor {
     }
 
     /// Handles the worker's reply to [`Order::Refresh`]. The `Ok` value says whether the worker applied every change.
-    pub(super) fn on_refreshed(&mut self, answer: Result<bool, Cause>) {
+    pub(super) fn on_refreshed(&mut self, result: Result<bool, Cause>) {
         if self.reload.as_ref().is_some_and(Step::is_refreshing) {
-            match answer {
+            match result {
                 Ok(true) => self.finish_reload(Outcome::Refreshed, None),
                 Ok(false) => self.start_candidate(),
                 Err(cause) => self.finish_reload(Outcome::Refused, Some(cause)),

@@ -61,8 +61,8 @@ impl Client {
 }
 
 fn ids(nodes: &Value, key: &str) -> Vec<String> {
-    let of = |node: &&Value| key.is_empty() || node[key] == true;
-    let nodes = nodes["nodes"].as_array().into_iter().flatten().filter(of);
+    let is_selected = |node: &&Value| key.is_empty() || node[key] == true;
+    let nodes = nodes["nodes"].as_array().into_iter().flatten().filter(is_selected);
     nodes.map(|node| node["node"].as_str().unwrap_or_default().to_owned()).collect()
 }
 
@@ -92,14 +92,14 @@ fn node_runs_balancer_from_the_cluster_list() {
     assert!(near.contains("did you mean web-1"), "{near}");
     hosts.cli(0, &format!("balancer add orders --to n1={one} --to n2={one} --on web-1")).failed(3, "BALANCER_INVALID");
     hosts.cli(1, &format!("balancer add orders --to n1={one} --on web-1")).failed(3, "NOT_CONTROL");
-    let made = hosts.cli(0, &format!("balancer add orders --to n1={one} --on web-1")).done();
-    assert_eq!(made["databases"], json!({ "n1": one.to_string() }), "{made}");
+    let added = hosts.cli(0, &format!("balancer add orders --to n1={one} --on web-1")).done();
+    assert_eq!(added["databases"], json!({ "n1": one.to_string() }), "{added}");
     hosts.until(1, &status, |status| status["primary"] == "n1");
     let mut writer = Client::until(ports.rw, "n1");
 
     // The list grows while a connection is open, which stays.
     let changed = hosts.cli(0, &format!("balancer set orders --to n2={two}")).done();
-    assert_eq!((&changed["changed"], &changed["before"]["databases"]), (&json!(true), &made["databases"]));
+    assert_eq!((&changed["changed"], &changed["before"]["databases"]), (&json!(true), &added["databases"]));
     let found = hosts.until(1, &status, |status| ids(status, "reads") == ["n2"]);
     assert_eq!(ids(&found, ""), ["n1", "n2"]);
     Client::until(ports.ro, "n2");

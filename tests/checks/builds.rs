@@ -23,10 +23,10 @@ fn crates(selection: &[&str]) -> BTreeSet<String> {
 
 #[test]
 fn tests_do_not_recompile_the_demos_dependencies() {
-    let of_demo = crates(&["--edges", "normal,build"]);
-    let of_tests = crates(&["--edges", "normal,build,dev", "--workspace"]);
-    assert!(of_demo.iter().any(|line| line.starts_with("tokio v")), "{of_demo:?}");
-    let changed: Vec<&String> = of_demo.difference(&of_tests).collect();
+    let demo_crates = crates(&["--edges", "normal,build"]);
+    let test_crates = crates(&["--edges", "normal,build,dev", "--workspace"]);
+    assert!(demo_crates.iter().any(|line| line.starts_with("tokio v")), "{demo_crates:?}");
+    let changed: Vec<&String> = demo_crates.difference(&test_crates).collect();
     assert!(
         changed.is_empty(),
         "the tests enable extra features of these crates; enable them in all builds: {changed:#?}"
@@ -44,8 +44,8 @@ fn planted_defects_are_disabled_in_release_builds() {
     for profile in ["release", "dist"] {
         let settings = &manifest["profile"][profile];
         assert!(settings.get("debug-assertions").is_none(), "{profile}");
-        let of_core = settings.get("package").and_then(|packages| packages.get("postroad-core"));
-        assert!(of_core.and_then(|core| core.get("debug-assertions")).is_none(), "{profile}");
+        let core_settings = settings.get("package").and_then(|packages| packages.get("postroad-core"));
+        assert!(core_settings.and_then(|core| core.get("debug-assertions")).is_none(), "{profile}");
     }
 }
 

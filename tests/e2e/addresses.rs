@@ -95,12 +95,13 @@ fn links_and_dns_work_with_secondary_ip_multi_address_name_and_localhost() {
 fn media_balancer_replies_from_the_dialled_address() {
     let Some(mut hosts) = Hosts::in_namespaces(2) else { return };
     shell(&hosts, AMS, &format!("ip address add {SECOND}/24 dev eth0"));
-    let made = rcgen::generate_simple_self_signed(["localhost".to_owned()]).unwrap();
-    let pem = |of: &str, der: &[u8]| format!("-----BEGIN {of}-----\n{}\n-----END {of}-----\n", BASE64.encode(der));
+    let certified_key = rcgen::generate_simple_self_signed(["localhost".to_owned()]).unwrap();
+    let pem =
+        |label: &str, der: &[u8]| format!("-----BEGIN {label}-----\n{}\n-----END {label}-----\n", BASE64.encode(der));
     let mut balancer = hosts.command(AMS, &["balancer", "media", "--listen", "0.0.0.0:4443"]);
     for (name, text) in [
-        ("certificate", pem("CERTIFICATE", made.cert.der())),
-        ("key", pem("PRIVATE KEY", &made.signing_key.serialize_der())),
+        ("certificate", pem("CERTIFICATE", certified_key.cert.der())),
+        ("key", pem("PRIVATE KEY", &certified_key.signing_key.serialize_der())),
         ("table", "[relays.ams]\naddress = \"127.0.0.1:4444\"\n".to_owned()),
     ] {
         fs::write(hosts.path(name), text).unwrap();

@@ -87,8 +87,8 @@ fn answer(stream: TcpStream, status: impl Fn(&Request) -> &'static str) -> Optio
     let request = Request { line: lines.first()?.clone(), headers, body: String::from_utf8(body).unwrap() };
     let status = status(&request);
     let (status, body) = status.split_once('|').unwrap_or((status, ""));
-    let answer = format!("HTTP/1.1 {status}\r\ncontent-length: {}\r\nlocation: /elsewhere\r\n\r\n{body}", body.len());
-    reader.into_inner().write_all(answer.as_bytes()).ok()?;
+    let response = format!("HTTP/1.1 {status}\r\ncontent-length: {}\r\nlocation: /elsewhere\r\n\r\n{body}", body.len());
+    reader.into_inner().write_all(response.as_bytes()).ok()?;
     Some(request)
 }
 
@@ -397,12 +397,12 @@ fn verifies_receiver_certificates_against_system_cas() {
     let key = hosts.path("web.key");
     let make = "req -x509 -newkey ec -pkeyopt ec_paramgen_curve:prime256v1 -nodes -days 2 -subj /CN=localhost \
                 -addext subjectAltName=DNS:localhost -addext basicConstraints=critical,CA:FALSE";
-    let made = Command::new(&found[0])
+    let output = Command::new(&found[0])
         .args(make.split_whitespace())
         .args([&"-keyout".into(), &key, &"-out".into(), &certificate])
         .output()
         .unwrap();
-    assert!(made.status.success(), "{}", String::from_utf8_lossy(&made.stderr));
+    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
     let port = ports::free_port();
     let mut server = Command::new(&found[0])
         .args(["s_server", "-www", "-4", "-accept", &port.to_string()])

@@ -82,10 +82,10 @@ fn answers(networks: Networks) -> Vec<String> {
         let output = networks.command(0, "curl").args(["-s", "-m", "5", "http://127.0.0.1:8080/"]).output().unwrap();
         String::from_utf8_lossy(&output.stdout).into_owned()
     };
-    let mut answers: Vec<String> = (0..4).map(|_| get()).collect();
-    answers.sort();
-    answers.dedup();
-    answers
+    let mut responses: Vec<String> = (0..4).map(|_| get()).collect();
+    responses.sort();
+    responses.dedup();
+    responses
 }
 
 fn resolved(networks: Networks) -> Vec<String> {

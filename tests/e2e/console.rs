@@ -65,8 +65,8 @@ fn the_console_shows_a_running_cluster_to_browsers_terminals_and_scripts() {
     traces::replayed(&fleet, &console);
     let mut browser = there("chromedriver").then(Browser::start);
     if let Some(browser) = &mut browser {
-        let of_trace = format!("/trace/{trace}");
-        check_pages(browser, &console, &[&PAGES[..], &[("trace", of_trace.as_str())]].concat());
+        let trace_path = format!("/trace/{trace}");
+        check_pages(browser, &console, &[&PAGES[..], &[("trace", trace_path.as_str())]].concat());
         keys(browser, &console);
         traces::time_travel(browser, &console);
         traces::timeline(browser, &console, &trace);
@@ -145,9 +145,9 @@ fn scripts(fleet: &DemoFleet, console: &str) {
     let mut here = 0;
     let mut elsewhere = 0;
     for relay in relays {
-        let of = fleet.run("web", &["explain", "files", relay]);
-        assert!(!of["data"]["circuits"].as_array().unwrap().is_empty(), "{of}");
-        let about = of["data"]["about"].as_str().unwrap();
+        let explanation = fleet.run("web", &["explain", "files", relay]);
+        assert!(!explanation["data"]["circuits"].as_array().unwrap().is_empty(), "{explanation}");
+        let about = explanation["data"]["about"].as_str().unwrap();
         here += usize::from(about == format!("link files on relay {relay}"));
         elsewhere +=
             usize::from(about == format!("link files does not use relay {relay}; showing its actual circuits"));
@@ -177,8 +177,8 @@ fn scripts(fleet: &DemoFleet, console: &str) {
 fn alerts_of_others(fleet: &DemoFleet, console: &str) {
     let taken = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     let from = format!("web={}", taken.local_addr().unwrap());
-    let made = fleet.run("control-2", &["link", "add", "blocked", "--from", &from, "--to", "db=127.0.0.1:9"]);
-    assert!(made["error"].is_null(), "{made}");
+    let output = fleet.run("control-2", &["link", "add", "blocked", "--from", &from, "--to", "db=127.0.0.1:9"]);
+    assert!(output["error"].is_null(), "{output}");
     let alert = |page: &Value| {
         let all = page["data"]["problems"].as_array().unwrap().clone();
         all.into_iter().find(|problem| problem["code"] == "LINK_LISTEN_FAILED")

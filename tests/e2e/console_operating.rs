@@ -47,8 +47,8 @@ fn workload(hosts: &Hosts) -> Value {
 }
 
 fn token(hosts: &Hosts, name: &str, role: &str) -> String {
-    let made = hosts.cli(0, &format!("console --make-token {name} --role {role}")).done();
-    made["token"].as_str().unwrap().to_owned()
+    let output = hosts.cli(0, &format!("console --make-token {name} --role {role}")).done();
+    output["token"].as_str().unwrap().to_owned()
 }
 
 fn audit(hosts: &Hosts) -> String {
@@ -109,13 +109,13 @@ fn only_operators_run_operations_and_the_audit_log_records_who() {
 
 /// Returns the URL of an operation's form for an item that exists in the cluster.
 fn form_address(path: &str) -> String {
-    let of = match path.split('/').nth(2).unwrap() {
+    let subject = match path.split('/').nth(2).unwrap() {
         "workload" => "api",
         "link" => "db",
         "server" => "web-1",
         _ => "ams-1",
     };
-    format!("{path}?of={of}")
+    format!("{path}?of={subject}")
 }
 
 /// Each request carries its form's valid stamp, so only the permission is missing.

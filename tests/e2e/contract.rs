@@ -36,8 +36,8 @@ fn mcp_tools_keep_their_parameters() {
             program.command(&["workload", "mcp"]).stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
         writeln!(server.stdin.take().unwrap(), "{}", json!({ "jsonrpc": "2.0", "id": 1, "method": "tools/list" }))
             .unwrap();
-        let answer: Value = serde_json::from_slice(&server.wait_with_output().unwrap().stdout).unwrap();
-        for tool in answer["result"]["tools"].as_array().unwrap() {
+        let response: Value = serde_json::from_slice(&server.wait_with_output().unwrap().stdout).unwrap();
+        for tool in response["result"]["tools"].as_array().unwrap() {
             let name = tool["name"].as_str().unwrap();
             let schema = &tool["inputSchema"];
             // A new required parameter would break every caller.

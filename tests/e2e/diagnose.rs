@@ -58,17 +58,20 @@ fn bundle_includes_logs_of_affected_nodes_and_works_when_node_is_down() {
             && has(&logs["web-1"], "connected to a control node")
             && logs["fra-1"]["unreadable"].is_string()
     });
-    let (_, of_plain_node) = bundle(&hosts, WEB);
-    assert!(has(&of_plain_node["logs"]["web-1"], "connected to a control node"), "{}", of_plain_node["logs"]);
-    assert!(of_plain_node["logs"]["ams-1"]["lines"].is_null(), "a plain node read another node's log");
+    let (_, plain_node_bundle) = bundle(&hosts, WEB);
+    assert!(has(&plain_node_bundle["logs"]["web-1"], "connected to a control node"), "{}", plain_node_bundle["logs"]);
+    assert!(plain_node_bundle["logs"]["ams-1"]["lines"].is_null(), "a plain node read another node's log");
 
-    let (exit, of_host) = bundle(&hosts, FRA);
-    assert_eq!(exit, Some(4), "{of_host}");
-    assert!(has(&of_host["journal"], "asked for --unit postroad") && of_host["error"]["code"].is_string(), "{of_host}");
-    assert!(has(&of_host["journal"], "accepting HTTP requests"), "{}", of_host["journal"]);
-    assert_eq!(of_host["data_directory"]["node.redb"]["mode"], "600", "{of_host}");
+    let (exit, host_bundle) = bundle(&hosts, FRA);
+    assert_eq!(exit, Some(4), "{host_bundle}");
+    assert!(
+        has(&host_bundle["journal"], "asked for --unit postroad") && host_bundle["error"]["code"].is_string(),
+        "{host_bundle}"
+    );
+    assert!(has(&host_bundle["journal"], "accepting HTTP requests"), "{}", host_bundle["journal"]);
+    assert_eq!(host_bundle["data_directory"]["node.redb"]["mode"], "600", "{host_bundle}");
     assert_eq!(
-        of_host["configuration"]["listen.relay"].as_str().map(|listen| listen.contains(&hosts.address(FRA))),
+        host_bundle["configuration"]["listen.relay"].as_str().map(|listen| listen.contains(&hosts.address(FRA))),
         Some(true)
     );
 }

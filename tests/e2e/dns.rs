@@ -49,8 +49,8 @@ fn request(name: &str, wanted: RecordType) -> Message {
     request
 }
 
-fn answered(zone: &Zone, request: &Message, room: Room) -> Message {
-    Message::from_vec(&zone.answer(&request.to_vec().unwrap(), room).unwrap()).unwrap()
+fn answered(zone: &Zone, request: &Message, size_limit: Room) -> Message {
+    Message::from_vec(&zone.answer(&request.to_vec().unwrap(), size_limit).unwrap()).unwrap()
 }
 
 #[test]
@@ -89,16 +89,18 @@ fn zone_serves_records_for_routes_and_servers() {
     let zone = zone();
     for (name, wanted, code, records) in cases {
         let request = request(name, *wanted);
-        let answer = answered(&zone, &request, Room::Udp);
-        let mut found: Vec<String> = answer.answers.iter().map(|record| record.data.to_string()).collect();
+        let response = answered(&zone, &request, Room::Udp);
+        let mut found: Vec<String> = response.answers.iter().map(|record| record.data.to_string()).collect();
         if *wanted == ANY {
             found.sort();
         }
         assert_eq!(found, *records, "{name} {wanted}");
-        assert_eq!(answer.metadata.response_code, *code, "{name} {wanted}");
-        assert!(answer.answers.iter().all(|record| record.ttl == 5 && record.name.eq_case(request.queries[0].name())));
-        assert_eq!((answer.metadata.id, &answer.queries), (request.metadata.id, &request.queries));
-        let authorities: Vec<String> = answer.authorities.iter().map(|record| record.data.to_string()).collect();
+        assert_eq!(response.metadata.response_code, *code, "{name} {wanted}");
+        assert!(
+            response.answers.iter().all(|record| record.ttl == 5 && record.name.eq_case(request.queries[0].name()))
+        );
+        assert_eq!((response.metadata.id, &response.queries), (request.metadata.id, &request.queries));
+        let authorities: Vec<String> = response.authorities.iter().map(|record| record.data.to_string()).collect();
         let negative = records.is_empty() && matches!(code, NoError | NXDomain);
         assert_eq!(authorities, if negative { vec![AUTHORITY.to_owned()] } else { Vec::new() }, "{name} {wanted}");
     }
@@ -107,8 +109,8 @@ fn zone_serves_records_for_routes_and_servers() {
 #[test]
 fn address_records_omit_duplicate_and_unreachable_addresses() {
     let records = |zone: &Zone, name: &str| {
-        let answer = answered(zone, &request(&format!("{name}.fleet.example."), RecordType::A), Room::Udp);
-        answer.answers.iter().map(|record| record.data.to_string()).collect::<Vec<_>>()
+        let response = answered(zone, &request(&format!("{name}.fleet.example."), RecordType::A), Room::Udp);
+        response.answers.iter().map(|record| record.data.to_string()).collect::<Vec<_>>()
     };
     let mut zone = zone();
     zone.unreached.insert("web-2".parse().unwrap());
@@ -139,14 +141,14 @@ async fn closes_idle_connections_and_keeps_busy_ones() {
     let mut idle = TcpStream::connect(dns.address()).await.unwrap();
     let mut busy = TcpStream::connect(dns.address()).await.unwrap();
     let began = Instant::now();
-    let mut answers_since = 0;
-    while answers_since < 3 {
+    let mut responses_since = 0;
+    while responses_since < 3 {
         busy.write_all(&[&(question.len() as u16).to_be_bytes()[..], &question].concat()).await.unwrap();
-        let mut answer = vec![0; busy.read_u16().await.unwrap().into()];
-        busy.read_exact(&mut answer).await.unwrap();
+        let mut response = vec![0; busy.read_u16().await.unwrap().into()];
+        busy.read_exact(&mut response).await.unwrap();
         let is_closed = tokio::time::timeout(Duration::from_millis(200), idle.read_u8()).await.is_ok();
         if is_closed {
-            answers_since += 1;
+            responses_since += 1;
             tokio::time::sleep(Duration::from_millis(200)).await;
         }
         assert!(began.elapsed() < hosts::PATIENCE, "the idle connection was not closed");
@@ -203,17 +205,21 @@ fn responses_fit_client_buffer_or_are_truncated() {
     let mut edns = Edns::new();
     edns.set_max_payload(4_096);
     large.set_edns(edns);
-    for (request, room, bytes_max, complete) in [
+    for (request, size_limit, bytes_max, complete) in [
         (&plain, Room::Udp, 512, false),
         (&large, Room::Udp, 1_232, false),
         (&plain, Room::Question, 60, false),
         (&plain, Room::Tcp, 65_535, true),
     ] {
-        let bytes = zone.answer(&request.to_vec().unwrap(), room).unwrap();
-        let answer = Message::from_vec(&bytes).unwrap();
-        assert!(bytes.len() <= bytes_max, "{} bytes for {room:?}", bytes.len());
-        assert_eq!((answer.metadata.truncation, answer.answers.len() == 200), (!complete, complete), "{room:?}");
-        assert_eq!(answer.edns.is_some(), request.edns.is_some());
+        let bytes = zone.answer(&request.to_vec().unwrap(), size_limit).unwrap();
+        let response = Message::from_vec(&bytes).unwrap();
+        assert!(bytes.len() <= bytes_max, "{} bytes for {size_limit:?}", bytes.len());
+        assert_eq!(
+            (response.metadata.truncation, response.answers.len() == 200),
+            (!complete, complete),
+            "{size_limit:?}"
+        );
+        assert_eq!(response.edns.is_some(), request.edns.is_some());
     }
 }
 

@@ -112,10 +112,11 @@ fn configuration(hosts: &Hosts) -> Value {
             _ => {}
         }
     }
-    let of = |line: &str| cli(hosts, line).done();
-    let lists = ["link list", "balancer list", "health server list", "setting list"].map(of);
-    let workloads = ["api", "job"].map(|name| of(&format!("workload show {name}"))["spec"].clone());
-    let mut all = json!([lists, workloads, of("media show")["table"], of("certificate list")["directory"]]);
+    let output_for = |line: &str| cli(hosts, line).done();
+    let lists = ["link list", "balancer list", "health server list", "setting list"].map(output_for);
+    let workloads = ["api", "job"].map(|name| output_for(&format!("workload show {name}"))["spec"].clone());
+    let mut all =
+        json!([lists, workloads, output_for("media show")["table"], output_for("certificate list")["directory"]]);
     strip(&mut all);
     all
 }

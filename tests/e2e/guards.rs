@@ -54,8 +54,8 @@ fn console_restarts_never_terminate_worker() {
     hosts.configure(0, &format!("[console]\nlisten = \"{address}\"\nact = \"on\"\n"));
     hosts.init_cluster();
     let console = format!("http://{address}");
-    let made = hosts.cli(0, "console --make-token ann --role act").done();
-    let form = format!("do=restart&reason=a+test&token={}", made["token"].as_str().unwrap());
+    let output = hosts.cli(0, "console --make-token ann --role act").done();
+    let form = format!("do=restart&reason=a+test&token={}", output["token"].as_str().unwrap());
     let worker = hosts.worker(0);
     // The restart limit belongs to the supervisor, so it does not matter which of its children are restarted.
     for count in 1..=8 {

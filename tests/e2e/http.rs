@@ -98,10 +98,12 @@ fn cluster_with_http([first, second]: [&str; 2]) -> Option<Hosts> {
     let hosts = Hosts::in_namespaces(NAMES.len())?;
     let certificate = hosts.path("http.pem");
     let key = hosts.path("http.key");
-    let made = rcgen::generate_simple_self_signed(["example.org".to_owned()]).unwrap();
-    let pem = |of: &str, bytes: &[u8]| format!("-----BEGIN {of}-----\n{}\n-----END {of}-----\n", BASE64.encode(bytes));
-    fs::write(&certificate, pem("CERTIFICATE", made.cert.der())).unwrap();
-    fs::write(&key, pem("PRIVATE KEY", &made.signing_key.serialize_der())).unwrap();
+    let certified_key = rcgen::generate_simple_self_signed(["example.org".to_owned()]).unwrap();
+    let pem = |label: &str, bytes: &[u8]| {
+        format!("-----BEGIN {label}-----\n{}\n-----END {label}-----\n", BASE64.encode(bytes))
+    };
+    fs::write(&certificate, pem("CERTIFICATE", certified_key.cert.der())).unwrap();
+    fs::write(&key, pem("PRIVATE KEY", &certified_key.signing_key.serialize_der())).unwrap();
     fs::set_permissions(&key, Permissions::from_mode(0o600)).unwrap();
     let mut hosts = cluster_on(hosts, SERVER);
     hosts.configure(0, &CONFIG.replace("DIR", &hosts.path("").display().to_string()));

@@ -168,7 +168,7 @@ fn paths_pass_however_http2_encodes_them(port: u16) {
 fn only_trusted_proxies_can_set_client_address() {
     let Some(site) = IngressSite::start("proxy_protocol_from = \"127.0.0.9\"\nclient_requests_max = 2") else { return };
     site.add("site", &["http://*"]);
-    for (version, visitor) in [("send-proxy", "127.0.0.21"), ("send-proxy-v2 proxy-v2-options crc32c", "127.0.0.22")] {
+    for (version, client) in [("send-proxy", "127.0.0.21"), ("send-proxy-v2 proxy-v2-options crc32c", "127.0.0.22")] {
         for (scheme, ingress) in [("http", site.plain), ("https", site.secure)] {
             let port = free_port();
             let config = format!(
@@ -177,19 +177,19 @@ fn only_trusted_proxies_can_set_client_address() {
             );
             let Some(_haproxy) = start_server(&site, &["haproxy", "-db", "-f"], &config, port) else { return };
             let address = format!("{scheme}://127.0.0.1:{port}/");
-            let response = curl(&["--interface", visitor, "--header", "X-Forwarded-For: 192.0.2.66", &address]);
-            assert_eq!(response.json()["headers"]["x-forwarded-for"], visitor, "{version}: {response:?}");
+            let response = curl(&["--interface", client, "--header", "X-Forwarded-For: 192.0.2.66", &address]);
+            assert_eq!(response.json()["headers"]["x-forwarded-for"], client, "{version}: {response:?}");
         }
-        eventually("the log shows the client's address", || site.hosts.log(0).contains(visitor));
+        eventually("the log shows the client's address", || site.hosts.log(0).contains(client));
     }
 
     let ask = |source, header: &str| site.send(source, [header.as_bytes(), &get(b"/")].concat());
-    for (header, visitor) in [
+    for (header, client) in [
         ("PROXY TCP6 2001:db8::1 ::1 5 80\r\n", "2001:db8::1"),
         ("PROXY UNKNOWN\r\n", "127.0.0.9"),
         ("\r\n\r\n\0\r\nQUIT\n\x20\0\0\0", "127.0.0.9"),
     ] {
-        assert_eq!(CurlResponse::read(&mut ask(9, header)).json()["headers"]["x-real-ip"], visitor);
+        assert_eq!(CurlResponse::read(&mut ask(9, header)).json()["headers"]["x-real-ip"], client);
         assert_eq!(CurlResponse::read(&mut ask(2, header)).status(), 400, "an untrusted sender should be rejected");
     }
     for header in ["", "PROXY TCP4 192.0.2.1\r\n", &format!("PROXY UNKNOWN {}\r\n", "x".repeat(100))] {

@@ -213,7 +213,7 @@ fn request_continues_after_tcp_urgent_byte() {
     let (hosts, ingress) = site();
     let application = add(&hosts, ingress, "--on ams-1 --mode available");
     let worker = hosts.worker(0);
-    let answers = [application, ingress].map(|port| {
+    let responses = [application, ingress].map(|port| {
         let mut tcp = TcpStream::connect(("127.0.0.1", port)).unwrap();
         tcp.set_read_timeout(Some(PATIENCE)).unwrap();
         tcp.set_nodelay(true).unwrap();
@@ -230,7 +230,7 @@ fn request_continues_after_tcp_urgent_byte() {
         tcp.take(12).read_to_string(&mut line).map(|_| line).ok()
     });
     hosts.cli(0, "workload stop api");
-    assert_eq!(answers.each_ref().map(Option::as_deref), [Some("HTTP/1.1 200"); 2]);
+    assert_eq!(responses.each_ref().map(Option::as_deref), [Some("HTTP/1.1 200"); 2]);
 }
 
 #[test]

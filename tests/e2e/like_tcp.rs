@@ -246,8 +246,8 @@ fn connect(address: SocketAddr, accept: &dyn Fn() -> Option<TcpStream>) -> [TcpS
 }
 
 fn take_from(replica: &UnixStream) -> Option<TcpStream> {
-    let mut room = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(1))];
-    let mut messages = RecvAncillaryBuffer::new(&mut room);
+    let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(1))];
+    let mut messages = RecvAncillaryBuffer::new(&mut space);
     recvmsg(replica, &mut [IoSliceMut::new(&mut [0])], &mut messages, RecvFlags::CMSG_CLOEXEC).ok()?;
     let Some(RecvAncillaryMessage::ScmRights(mut sockets)) = messages.drain().next() else { panic!("no socket came") };
     sockets.next().map(TcpStream::from)

@@ -116,8 +116,8 @@ fn removal_in_the_console(hosts: &Hosts, console: &str) {
         assert!(!page.contains("ams-1: "), "a local relay should not be offered: {page}");
         page.contains("disabled>par-1: offline, can be removed in ") && page.contains("disabled>fra-1: drain it first")
     });
-    let made = hosts.cli(AMS, "console --make-token ann --role act").done();
-    let form = format!("do=remove&what=par-1&reason=retired&token={}", made["token"].as_str().unwrap());
+    let output = hosts.cli(AMS, "console --make-token ann --role act").done();
+    let form = format!("do=remove&what=par-1&reason=retired&token={}", output["token"].as_str().unwrap());
     let (status, page) = act(console, &form);
     assert!(status == 409 && page.contains("RELAY_OFFLINE_REMOVAL_UNSAFE"), "{status}: {page}");
 }

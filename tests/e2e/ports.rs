@@ -241,15 +241,15 @@ async fn receives_datagrams_that_arrive_after_socket_is_drained() {
         }
     });
     let mut numbers = Vec::new();
-    let mut room = [[0; 64]; 4];
+    let mut storage = [[0; 64]; 4];
     let mut meta = [RecvMeta::default(); 4];
     while numbers.len() < DATAGRAMS as usize {
         let count = soon(poll_fn(|context| {
-            let mut buffers = room.each_mut().map(|buffer| IoSliceMut::new(buffer));
+            let mut buffers = storage.each_mut().map(|buffer| IoSliceMut::new(buffer));
             to.poll_receive(context, &mut buffers, &mut meta)
         }));
         let count = count.await.unwrap();
-        for (buffer, meta) in room.iter().zip(&meta).take(count) {
+        for (buffer, meta) in storage.iter().zip(&meta).take(count) {
             // The kernel may have coalesced several datagrams into one buffer.
             let datagrams = buffer[..meta.len].chunks(meta.stride.max(1));
             numbers.extend(datagrams.map(|datagram| u32::from_be_bytes(datagram.try_into().unwrap())));

@@ -59,8 +59,8 @@ fn assert_socket_is_the_owners(hosts: &Hosts) {
 fn only_an_administrator_drains_resumes_or_disconnects_a_relay() {
     let (hosts, console) = pool();
     let token = |role: &str| {
-        let made = hosts.cli(AMS, &format!("console --make-token {role}s --role {role}")).done();
-        made["token"].as_str().unwrap().to_owned()
+        let output = hosts.cli(AMS, &format!("console --make-token {role}s --role {role}")).done();
+        output["token"].as_str().unwrap().to_owned()
     };
     let acts = token("act");
     let reads = token("read");

@@ -116,11 +116,15 @@ impl ReloadedSite {
     fn new() -> Self {
         let mut hosts = cluster(SERVER);
         let [http, https, local, console, dns, port] = [(); 6].map(|()| free_port());
-        let made = rcgen::generate_simple_self_signed(["localhost".to_owned()]).unwrap();
-        let parts = [("CERTIFICATE", made.cert.der().to_vec()), ("PRIVATE KEY", made.signing_key.serialize_der())];
-        let [certificate, key] = parts.map(|(of, bytes)| {
-            let path = hosts.path(of);
-            fs::write(&path, format!("-----BEGIN {of}-----\n{}\n-----END {of}-----\n", BASE64.encode(&bytes))).unwrap();
+        let certified_key = rcgen::generate_simple_self_signed(["localhost".to_owned()]).unwrap();
+        let parts = [
+            ("CERTIFICATE", certified_key.cert.der().to_vec()),
+            ("PRIVATE KEY", certified_key.signing_key.serialize_der()),
+        ];
+        let [certificate, key] = parts.map(|(label, bytes)| {
+            let path = hosts.path(label);
+            fs::write(&path, format!("-----BEGIN {label}-----\n{}\n-----END {label}-----\n", BASE64.encode(&bytes)))
+                .unwrap();
             fs::set_permissions(&path, Permissions::from_mode(0o600)).unwrap();
             path.display().to_string()
         });
@@ -166,11 +170,11 @@ impl ReloadedSite {
 
     #[track_caller]
     fn release(&self, held: [(String, Child); 2]) {
-        let answers = held.map(|(name, curl)| {
+        let responses = held.map(|(name, curl)| {
             fs::write(self.hosts.path(&name), "").unwrap();
             String::from_utf8(curl.wait_with_output().unwrap().stdout).unwrap()
         });
-        assert_eq!(answers, ["1.1 200 11", "2 200 11"], "{}", self.hosts.log(INGRESS));
+        assert_eq!(responses, ["1.1 200 11", "2 200 11"], "{}", self.hosts.log(INGRESS));
     }
 }
 
@@ -203,7 +207,7 @@ fn requests_finish_and_streams_close_gracefully_across_reloads() {
     assert_eq!(Connection::open(site.http).post(), replica, "a slow request should not block new clients");
     site.release(held);
     thread::scope(|scope| {
-        let visitor = scope.spawn(|| {
+        let client = scope.spawn(|| {
             while !is_over.load(Ordering::Relaxed) {
                 assert_eq!(Connection::open(site.http).post(), replica);
                 for port in [site.console, site.dns] {
@@ -214,11 +218,11 @@ fn requests_finish_and_streams_close_gracefully_across_reloads() {
         });
         let ends = scope.spawn(move || (socket.rest(), events.rest(), reloading.end())).join();
         is_over.store(true, Ordering::Relaxed);
-        let (of_socket, of_events, reloaded) = ends.unwrap();
-        assert_eq!(of_socket, [0x88, 2, 0x03, 0xe9], "expected a Close frame with status 1001");
-        assert!(of_events.ends_with(b"data: 1\n\n\r\n0\r\n\r\n"), "{:?}", String::from_utf8_lossy(&of_events));
+        let (socket_bytes, event_bytes, reloaded) = ends.unwrap();
+        assert_eq!(socket_bytes, [0x88, 2, 0x03, 0xe9], "expected a Close frame with status 1001");
+        assert!(event_bytes.ends_with(b"data: 1\n\n\r\n0\r\n\r\n"), "{:?}", String::from_utf8_lossy(&event_bytes));
         reloaded.done();
-        visitor.join().unwrap();
+        client.join().unwrap();
     });
     assert_eq!(Connection::open(site.http).post(), replica);
 

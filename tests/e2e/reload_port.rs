@@ -88,9 +88,13 @@ fn reload_onto_busy_port_rolls_back_unless_previous_worker_also_failed_to_bind()
     hosts.until(0, "status", |_| socket().is_some());
     let before = socket();
 
-    let made = rcgen::generate_simple_self_signed(["localhost".to_owned()]).unwrap();
-    let parts = [("CERTIFICATE", made.cert.der().to_vec()), ("PRIVATE KEY", made.signing_key.serialize_der())];
-    let pem = parts.map(|(of, bytes)| format!("-----BEGIN {of}-----\n{}\n-----END {of}-----\n", BASE64.encode(&bytes)));
+    let certified_key = rcgen::generate_simple_self_signed(["localhost".to_owned()]).unwrap();
+    let parts = [
+        ("CERTIFICATE", certified_key.cert.der().to_vec()),
+        ("PRIVATE KEY", certified_key.signing_key.serialize_der()),
+    ];
+    let pem = parts
+        .map(|(label, bytes)| format!("-----BEGIN {label}-----\n{}\n-----END {label}-----\n", BASE64.encode(&bytes)));
     let both = hosts.path("both.pem");
     fs::write(&both, pem.concat()).unwrap();
     fs::set_permissions(&both, fs::Permissions::from_mode(0o600)).unwrap();

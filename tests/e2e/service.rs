@@ -23,9 +23,11 @@ fn quoted(text: &str) -> String {
 
 /// Returns a new certificate and its key in PEM format.
 fn certificate() -> (String, String) {
-    let made = rcgen::generate_simple_self_signed(["example.org".to_owned()]).unwrap();
-    let pem = |of: &str, bytes: &[u8]| format!("-----BEGIN {of}-----\n{}\n-----END {of}-----\n", BASE64.encode(bytes));
-    (pem("CERTIFICATE", made.cert.der()), pem("PRIVATE KEY", &made.signing_key.serialize_der()))
+    let certified_key = rcgen::generate_simple_self_signed(["example.org".to_owned()]).unwrap();
+    let pem = |label: &str, bytes: &[u8]| {
+        format!("-----BEGIN {label}-----\n{}\n-----END {label}-----\n", BASE64.encode(bytes))
+    };
+    (pem("CERTIFICATE", certified_key.cert.der()), pem("PRIVATE KEY", &certified_key.signing_key.serialize_der()))
 }
 
 #[test]

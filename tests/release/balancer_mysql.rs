@@ -33,8 +33,8 @@ impl Server {
             server.args(["--user=root", "--innodb-buffer-pool-size=16M"]).stdin(Stdio::null());
             server
         };
-        let made = server().arg("--initialize-insecure").output().unwrap();
-        assert!(made.status.success(), "{made:?}");
+        let output = server().arg("--initialize-insecure").output().unwrap();
+        assert!(output.status.success(), "{output:?}");
         let mut server = server();
         server.args([format!("--port={port}"), format!("--server-id={id}")]);
         server.args(["--bind-address=127.0.0.1", "--socket=socket", "--mysqlx=OFF"]);

@@ -18,12 +18,12 @@ fn releases() -> Vec<(String, Program)> {
         skip("POSTROAD_RELEASES does not point to a directory with earlier releases");
         return Vec::new();
     };
-    let of_file = |path: &Path| {
+    let parse_release = |path: &Path| {
         let commit = path.file_name()?.to_str()?.strip_prefix("postroad-")?;
         Some((commit.to_owned(), Program::at(path.to_owned())))
     };
     let releases: Vec<_> =
-        fs::read_dir(&directory).unwrap().filter_map(|file| of_file(&file.unwrap().path())).collect();
+        fs::read_dir(&directory).unwrap().filter_map(|file| parse_release(&file.unwrap().path())).collect();
     assert!(!releases.is_empty(), "{} has no postroad-COMMIT", directory.display());
     releases
 }

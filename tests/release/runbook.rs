@@ -237,12 +237,12 @@ impl Runbook {
         trust(&self.hosts, &old.public);
         self.hosts.cli(AMS_2, &verify).done();
 
-        let made = self.run(AMS_2, "update keygen", "--no-passphrase");
-        trust(&self.hosts, made["public_key"].as_str().unwrap());
+        let output = self.run(AMS_2, "update keygen", "--no-passphrase");
+        trust(&self.hosts, output["public_key"].as_str().unwrap());
         self.run(AMS_2, "node reload", "");
         assert_eq!(self.hosts.cli(AMS_2, &verify).json["error"]["code"], "RELEASE_KEY_UNKNOWN");
         self.run(AMS_2, "update sign", "");
-        assert_eq!(self.run(AMS_2, "update verify", "")["key"], made["key"]);
+        assert_eq!(self.run(AMS_2, "update verify", "")["key"], output["key"]);
     }
 
     fn replace_token_of_console(&mut self) {

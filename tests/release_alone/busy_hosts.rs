@@ -96,13 +96,13 @@ fn exchange_messages(link: SocketAddr, bytes: usize, is_over: &Arc<AtomicBool>) 
 
 /// For each host, the number of closed sessions, reconnects to its relay, and worker restarts.
 fn disruptions(hosts: &Hosts) -> Vec<(usize, u64, u64)> {
-    let of_host = |host: usize| {
+    let host_counters = |host: usize| {
         let status = hosts.until(host, "status", |_| true);
         let reconnects = &status["relay_service"]["reconnects"];
         let restarts = &status["process"]["restarts"];
         (hosts.log(host).matches("session closed").count(), reconnects.as_u64().unwrap(), restarts.as_u64().unwrap())
     };
-    (0..NAMES.len()).map(of_host).collect()
+    (0..NAMES.len()).map(host_counters).collect()
 }
 
 fn logs(hosts: &Hosts) -> String {

@@ -66,11 +66,13 @@ fn configure_ingress(hosts: &Hosts, host: usize, Ports { plain, tls, console, ..
 
 /// Writes a self-signed certificate as `STEM.pem`, with `STEM.key`.
 pub(crate) fn write_certificate(stem: &Path, name: &str) {
-    let made = rcgen::generate_simple_self_signed([name.to_owned()]).unwrap();
-    let pem = |of: &str, bytes: &[u8]| format!("-----BEGIN {of}-----\n{}\n-----END {of}-----\n", BASE64.encode(bytes));
-    fs::write(stem.with_extension("key"), pem("PRIVATE KEY", &made.signing_key.serialize_der())).unwrap();
+    let certified_key = rcgen::generate_simple_self_signed([name.to_owned()]).unwrap();
+    let pem = |label: &str, bytes: &[u8]| {
+        format!("-----BEGIN {label}-----\n{}\n-----END {label}-----\n", BASE64.encode(bytes))
+    };
+    fs::write(stem.with_extension("key"), pem("PRIVATE KEY", &certified_key.signing_key.serialize_der())).unwrap();
     fs::set_permissions(stem.with_extension("key"), Permissions::from_mode(0o600)).unwrap();
-    fs::write(stem.with_extension("pem"), pem("CERTIFICATE", made.cert.der())).unwrap();
+    fs::write(stem.with_extension("pem"), pem("CERTIFICATE", certified_key.cert.der())).unwrap();
 }
 
 fn curl(arguments: &[&str]) -> Result<String, String> {

@@ -64,11 +64,11 @@ impl Browser {
             &directory,
         ];
         let options = json!({ "goog:chromeOptions": { "args": arguments }, "goog:loggingPrefs": { "browser": "ALL" } });
-        let made = browser.call("POST", "/session", &json!({ "capabilities": { "alwaysMatch": options } }));
+        let created = browser.call("POST", "/session", &json!({ "capabilities": { "alwaysMatch": options } }));
         let output = || std::fs::read_to_string(&log).unwrap_or_default();
-        let session = made["sessionId"]
+        let session = created["sessionId"]
             .as_str()
-            .unwrap_or_else(|| panic!("cannot create a browser session: {made}\n{}", output()));
+            .unwrap_or_else(|| panic!("cannot create a browser session: {created}\n{}", output()));
         session.clone_into(&mut browser.session);
         browser
     }

@@ -165,10 +165,10 @@ impl ContainerSite {
     pub fn under_load(self, env: &EngineEnv, work: impl FnOnce()) -> (usize, Vec<String>) {
         let client = Client::start(env.hosts.networks(), FRONT, self.port);
         work();
-        let answers = client.stop();
+        let responses = client.stop();
         (
-            answers.len(),
-            answers.into_iter().filter_map(|(path, response)| Some(format!("{path}: {}", response.err()?))).collect(),
+            responses.len(),
+            responses.into_iter().filter_map(|(path, response)| Some(format!("{path}: {}", response.err()?))).collect(),
         )
     }
 }

@@ -106,8 +106,8 @@ pub fn texts(directory: &Path) -> BTreeMap<String, String> {
 #[track_caller]
 pub fn await_restore_point(hosts: &Hosts, workload: &str, kind: &str) -> String {
     let find = |list: &Value| {
-        let moment = list["moments"].as_array()?.iter().rfind(|moment| moment["kind"] == kind)?;
-        moment["id"].as_str().map(str::to_owned)
+        let restore_point = list["moments"].as_array()?.iter().rfind(|restore_point| restore_point["kind"] == kind)?;
+        restore_point["id"].as_str().map(str::to_owned)
     };
     find(&hosts.until(0, &format!("workload restore {workload}"), |list| find(list).is_some())).unwrap()
 }

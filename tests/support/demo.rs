@@ -106,8 +106,8 @@ impl DemoFleet {
 
     /// Creates a token that allows operations from a node's console.
     pub fn token(&self, node: &str, name: &str, role: &str) -> String {
-        let made = self.run(node, &["console", "--make-token", name, "--role", role]);
-        made["data"]["token"].as_str().unwrap_or_else(|| panic!("{made}")).to_owned()
+        let output = self.run(node, &["console", "--make-token", name, "--role", role]);
+        output["data"]["token"].as_str().unwrap_or_else(|| panic!("{output}")).to_owned()
     }
 }
 

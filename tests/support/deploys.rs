@@ -208,10 +208,10 @@ impl Case {
             hosts.signal(LEADER, Signal::KILL);
         }
         let command = running.end();
-        let answers = client.stop();
-        let requests = answers.len();
-        let answered_by_new = answers.iter().filter(|(_, response)| response.as_deref() == Ok(version)).count();
-        let lost = answers.into_iter().filter_map(|(path, response)| Some((path, response.err()?))).collect();
+        let responses = client.stop();
+        let requests = responses.len();
+        let answered_by_new = responses.iter().filter(|(_, response)| response.as_deref() == Ok(version)).count();
+        let lost = responses.into_iter().filter_map(|(path, response)| Some((path, response.err()?))).collect();
         let serving =
             hosts.networks().on(FRONT, || (0..12).map(|_| get(INGRESS, "/last").unwrap_or_else(|why| why)).collect());
         let lines = |path| fs::read_to_string(path).unwrap_or_default().lines().map(str::to_owned).collect::<Vec<_>>();

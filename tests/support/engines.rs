@@ -164,12 +164,12 @@ impl EngineEnv {
 
     /// The last log lines of all nodes and engines.
     pub fn logs(&self) -> String {
-        let of_host = |host| {
+        let host_logs = |host| {
             let node = last_lines(&self.hosts.log(host), 30);
             let engine = last_lines(&self.engine(host).log(), 8);
             format!("== node of host {host}\n{node}\n== engine of host {host}\n{engine}\n")
         };
-        (0..self.engines.len()).map(of_host).collect()
+        (0..self.engines.len()).map(host_logs).collect()
     }
 
     /// Prints how to enter the hosts, and waits until the developer is done or `time` has passed.

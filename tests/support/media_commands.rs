@@ -35,10 +35,12 @@ pub fn file(hosts: &Hosts, name: &str, text: &str) -> String {
 
 /// Makes a certificate and starts [`ALONE`] with it. Returns the fingerprint as openssl prints it.
 pub fn start_alone(hosts: &mut Hosts, admin: &str) -> String {
-    let made = rcgen::generate_simple_self_signed(["example.org".to_owned()]).unwrap();
-    let pem = |of: &str, bytes: &[u8]| format!("-----BEGIN {of}-----\n{}\n-----END {of}-----\n", BASE64.encode(bytes));
-    let certificate = file(hosts, "media.pem", &pem("CERTIFICATE", made.cert.der()));
-    let key = file(hosts, "media.key", &pem("PRIVATE KEY", &made.signing_key.serialize_der()));
+    let certified_key = rcgen::generate_simple_self_signed(["example.org".to_owned()]).unwrap();
+    let pem = |label: &str, bytes: &[u8]| {
+        format!("-----BEGIN {label}-----\n{}\n-----END {label}-----\n", BASE64.encode(bytes))
+    };
+    let certificate = file(hosts, "media.pem", &pem("CERTIFICATE", certified_key.cert.der()));
+    let key = file(hosts, "media.key", &pem("PRIVATE KEY", &certified_key.signing_key.serialize_der()));
     let table = file(hosts, "alone.toml", "max_age_seconds = 90\n[relays.a]\naddress = '127.0.0.1:1'\n");
     let mut command = hosts.command(ALONE, &["balancer", "media", "--table", &table, "--admin", admin]);
     command.args(["--listen", &hosts.address(ALONE), "--certificate", &certificate, "--key", &key]);
@@ -47,6 +49,6 @@ pub fn start_alone(hosts: &mut Hosts, admin: &str) -> String {
     hosts.until(ALONE, &format!("balancer status --admin {admin}"), |report| report["version"] == 1);
     format!(
         "sha256 Fingerprint={}",
-        postroad_trust::sha256(&[made.cert.der()]).map(|byte| format!("{byte:02X}")).join(":")
+        postroad_trust::sha256(&[certified_key.cert.der()]).map(|byte| format!("{byte:02X}")).join(":")
     )
 }

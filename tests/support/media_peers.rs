@@ -36,11 +36,12 @@ fn install() -> Result<PathBuf, String> {
 /// Looks for Python in `POSTROAD_PYTHON`, then in `PATH`, and then in pyenv.
 fn interpreter() -> Option<PathBuf> {
     let versions = env::home_dir().and_then(|home| fs::read_dir(home.join(".pyenv/versions")).ok());
-    let mut of_pyenv: Vec<_> =
+    let mut pyenv_pythons: Vec<_> =
         versions.into_iter().flatten().flatten().map(|version| version.path().join("bin/python3")).collect();
-    of_pyenv.sort();
+    pyenv_pythons.sort();
     let named = env::var_os("POSTROAD_PYTHON").map(PathBuf::from);
-    let mut all = named.into_iter().chain(["python3.12", "python3.13", "python3"].map(PathBuf::from)).chain(of_pyenv);
+    let mut all =
+        named.into_iter().chain(["python3.12", "python3.13", "python3"].map(PathBuf::from)).chain(pyenv_pythons);
     all.find(|python| run(Command::new(python).args(["-c", "import sys; assert sys.version_info >= (3, 12)"])).is_ok())
 }
 

@@ -43,7 +43,7 @@ impl Networks {
             return None;
         }
         let networks = Self { number: NEXT.fetch_add(1, Ordering::Relaxed) };
-        let made = Namespaces { networks, hosts };
+        let namespaces = Namespaces { networks, hosts };
         let bridge = networks.name("bridge");
         ip(&format!("netns add {bridge}"));
         ip(&format!("-n {bridge} link add bridge type bridge"));
@@ -58,7 +58,7 @@ impl Networks {
             ip(&format!("-n {name} link set eth0 up"));
             ip(&format!("-n {bridge} link set host{host} master bridge up"));
         }
-        Some(made)
+        Some(namespaces)
     }
 
     /// The name of a host's namespace. Pass `bridge` to get the namespace of the switch.

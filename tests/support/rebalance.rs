@@ -40,10 +40,10 @@ pub fn firewall(relay: SocketAddr, delay: Duration, drops: Arc<AtomicBool>) -> S
             let socket = inside.entry(node).or_insert_with(|| {
                 let socket = bind();
                 let outside = Arc::clone(&outside);
-                let answers = Arc::clone(&socket);
+                let reply_socket = Arc::clone(&socket);
                 thread::spawn(move || {
                     let mut packet = vec![0; 65_536];
-                    while let Ok(length) = answers.recv(&mut packet) {
+                    while let Ok(length) = reply_socket.recv(&mut packet) {
                         let _ = outside.send_to(&packet[..length], node);
                     }
                 });

@@ -96,10 +96,10 @@ impl IngressSite {
             fs::write(hosts.path(name), text).unwrap();
             fs::set_permissions(hosts.path(name), Permissions::from_mode(mode)).unwrap();
         };
-        let made = rcgen::generate_simple_self_signed(["*.localhost".to_owned()]).unwrap();
+        let certified_key = rcgen::generate_simple_self_signed(["*.localhost".to_owned()]).unwrap();
         for (name, label, bytes) in [
-            ("http.pem", "CERTIFICATE", made.cert.der().to_vec()),
-            ("http.key", "PRIVATE KEY", made.signing_key.serialize_der()),
+            ("http.pem", "CERTIFICATE", certified_key.cert.der().to_vec()),
+            ("http.key", "PRIVATE KEY", certified_key.signing_key.serialize_der()),
         ] {
             write(name, format!("-----BEGIN {label}-----\n{}\n-----END {label}-----\n", BASE64.encode(&bytes)), 0o600);
         }

@@ -208,11 +208,11 @@ impl Streams<'_> {
         // The notification that the client has exited is queued behind input that is never read.
         let mut stdin = child.stdin.take().unwrap();
         rustix::io::ioctl_fionbio(&stdin, true).unwrap();
-        let mut has_room = true;
-        while has_room {
+        let mut is_writable = true;
+        while is_writable {
             while stdin.write(&[0; 4_096]).is_ok() {}
             let wait = Duration::from_millis(500).try_into().unwrap();
-            has_room = poll(&mut [PollFd::new(&stdin, PollFlags::OUT)], Some(&wait)).unwrap() > 0;
+            is_writable = poll(&mut [PollFd::new(&stdin, PollFlags::OUT)], Some(&wait)).unwrap() > 0;
             assert!(child.try_wait().unwrap().is_none());
         }
         child.kill().unwrap();

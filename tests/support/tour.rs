@@ -105,8 +105,8 @@ pub struct Outcome {
 /// The running cluster. Its processes are stopped on drop.
 pub struct Tour {
     directory: tempfile::TempDir,
-    of_nodes: Program,
-    of_commands: Program,
+    node_program: Program,
+    command_program: Program,
     processes: BTreeMap<String, Child>,
     /// The values of the `{name}` placeholders in steps.
     values: BTreeMap<String, String>,
@@ -118,7 +118,7 @@ pub struct Tour {
 
 impl Tour {
     /// Writes the cluster's files and starts the fake external servers. Does not start any node.
-    pub fn new(of_nodes: Program, of_commands: Program) -> Self {
+    pub fn new(node_program: Program, command_program: Program) -> Self {
         let directory = tempfile::tempdir().unwrap();
         let databases = [MysqlNode::start("db-1", "PRIMARY", "db-2"), MysqlNode::start("db-2", "SECONDARY", "")];
         let api = Log::default();
@@ -145,8 +145,17 @@ impl Tour {
         }
         let processes = BTreeMap::new();
         let flows = Vec::new();
-        let tour =
-            Self { directory, of_nodes, of_commands, processes, values, api, webhook, flows, _databases: databases };
+        let tour = Self {
+            directory,
+            node_program,
+            command_program,
+            processes,
+            values,
+            api,
+            webhook,
+            flows,
+            _databases: databases,
+        };
         tour.write_files();
         tour
     }
@@ -156,11 +165,12 @@ impl Tour {
             fs::write(self.path(name), self.fill(text)).unwrap();
             fs::set_permissions(self.path(name), Permissions::from_mode(0o600)).unwrap();
         };
-        let made = rcgen::generate_simple_self_signed(["example.org".to_owned()]).unwrap();
-        let pem =
-            |of: &str, bytes: &[u8]| format!("-----BEGIN {of}-----\n{}\n-----END {of}-----\n", BASE64.encode(bytes));
-        write("tls.pem", &pem("CERTIFICATE", made.cert.der()));
-        write("tls.key", &pem("PRIVATE KEY", &made.signing_key.serialize_der()));
+        let certified_key = rcgen::generate_simple_self_signed(["example.org".to_owned()]).unwrap();
+        let pem = |label: &str, bytes: &[u8]| {
+            format!("-----BEGIN {label}-----\n{}\n-----END {label}-----\n", BASE64.encode(bytes))
+        };
+        write("tls.pem", &pem("CERTIFICATE", certified_key.cert.der()));
+        write("tls.key", &pem("PRIVATE KEY", &certified_key.signing_key.serialize_der()));
         write("passphrase", "four random words\n");
         write("invalid.toml", "[node]\nname = 1\n");
         // A replica must hold its own port, but all hosts share one network, so each replica borrows the web servers'
@@ -172,7 +182,7 @@ impl Tour {
              echo started; while [ -d {dir} ]; do sleep 1; done\n",
         );
         write("workload.toml", "[workload]\nname = 'file-1'\nrun = '/bin/sh {dir}/copy.sh'\non = 'par-1'\n");
-        let fingerprint = data_encoding::HEXLOWER.encode(&postroad_trust::sha256(&[made.cert.der()]));
+        let fingerprint = data_encoding::HEXLOWER.encode(&postroad_trust::sha256(&[certified_key.cert.der()]));
         let table = format!(
             "balancers = ['web-1']\n[relays.moq-1]\naddress = '{{media-relay}}'\nfingerprint = '{fingerprint}'\n\
              server_name = 'example.org'\npublic_address = '{{media-relay}}'\n"
@@ -197,7 +207,7 @@ impl Tour {
                 _ => "",
             };
             config += match node {
-                _ if self.of_nodes.is_first || self.of_commands.is_first => "",
+                _ if self.node_program.is_first || self.command_program.is_first => "",
                 "ams-1" => "[alert]\nwebhook = 'http://{web}/hook'\nbegins_after_seconds = 1\n",
                 // A replica on one of two control nodes is a single point of failure, which the status shows.
                 "ams-2" => "[alert]\nwebhook = 'http://{web}/hook'\nbegins_after_seconds = 1\n[workload]\nrun = 'on'\n",
@@ -222,15 +232,15 @@ impl Tour {
 
     /// The steps of a section that both binaries support.
     pub fn steps(&self, section: &str) -> Vec<Step> {
-        let is_first = self.of_nodes.is_first || self.of_commands.is_first;
-        let is_before_third = is_first || self.of_nodes.is_second || self.of_commands.is_second;
+        let is_first = self.node_program.is_first || self.command_program.is_first;
+        let is_before_third = is_first || self.node_program.is_second || self.command_program.is_second;
         let is_unsupported = |step: &Step| {
             (step.needs_second && is_first)
                 || (step.needs_third && is_before_third)
-                || (step.needs_fourth && (self.of_nodes.is_third || self.of_commands.is_third))
-                || (step.needs_fifth && (self.of_nodes.is_fourth || self.of_commands.is_fourth))
-                || (step.needs_sixth && (self.of_nodes.is_fifth || self.of_commands.is_fifth))
-                || (step.is_lost_in_second && self.of_nodes.is_second)
+                || (step.needs_fourth && (self.node_program.is_third || self.command_program.is_third))
+                || (step.needs_fifth && (self.node_program.is_fourth || self.command_program.is_fourth))
+                || (step.needs_sixth && (self.node_program.is_fifth || self.command_program.is_fifth))
+                || (step.is_lost_in_second && self.node_program.is_second)
         };
         script::section(section).into_iter().filter(|step| !is_unsupported(step)).collect()
     }
@@ -291,7 +301,7 @@ impl Tour {
     pub fn attempt(&mut self, step: &Step) -> Outcome {
         let words = shlex::split(&self.fill(&step.line)).unwrap();
         let words: Vec<&str> = words.iter().map(String::as_str).collect();
-        let of_text = |text: String| Outcome {
+        let from_text = |text: String| Outcome {
             json: serde_json::from_str(&text).unwrap_or_default(),
             text,
             ..Outcome::default()
@@ -299,7 +309,7 @@ impl Tour {
         let mut outcome = match words[..] {
             ["start", ref words @ ..] => {
                 let log = File::create(self.path(&format!("{}.log", step.node))).unwrap();
-                let mut command = self.command(&self.of_nodes, &step.node, words);
+                let mut command = self.command(&self.node_program, &step.node, words);
                 let child = command.stdout(log.try_clone().unwrap()).stderr(log).spawn().unwrap();
                 self.processes.insert(step.node.clone(), child);
                 Outcome::default()
@@ -308,24 +318,24 @@ impl Tour {
                 end(&mut self.processes.remove(&step.node).unwrap());
                 Outcome::default()
             }
-            ["flow", address] => of_text(self.open_flow(address).is_ok().to_string()),
+            ["flow", address] => from_text(self.open_flow(address).is_ok().to_string()),
             ["fetch", address, path] => {
-                let answer = TcpStream::connect(address).and_then(|tcp| http::ask(tcp, "example.org", "GET", path, ""));
-                of_text(answer.map_or_else(|error| error.to_string(), |answer| answer.body))
+                let result = TcpStream::connect(address).and_then(|tcp| http::ask(tcp, "example.org", "GET", path, ""));
+                from_text(result.map_or_else(|error| error.to_string(), |response| response.body))
             }
             ["metrics", address] => {
-                let answer = TcpStream::connect(address).and_then(|tcp| http::ask(tcp, address, "GET", "/metrics", ""));
-                of_text(answer.unwrap().body)
+                let result = TcpStream::connect(address).and_then(|tcp| http::ask(tcp, address, "GET", "/metrics", ""));
+                from_text(result.unwrap().body)
             }
             ["webhook"] => {
                 let posts = self.webhook.lock().unwrap();
-                of_text(posts.iter().map(|post| post.request.clone()).collect::<Value>().to_string())
+                from_text(posts.iter().map(|post| post.request.clone()).collect::<Value>().to_string())
             }
             [method @ ("GET" | "POST"), path, ref body @ ..] => {
                 let socket = UnixStream::connect(self.path(&format!("{}.sock", step.node))).unwrap();
-                let answer = http::ask(socket, "postroad", method, path, &body.concat());
-                of_text(
-                    answer.map_or_else(
+                let result = http::ask(socket, "postroad", method, path, &body.concat());
+                from_text(
+                    result.map_or_else(
                         |error| json!({ "error": error.to_string() }).to_string(),
                         |response| response.body,
                     ),
@@ -342,7 +352,8 @@ impl Tour {
         let words = shlex::split(&self.fill(&step.line)).unwrap();
         let words: Vec<&str> = words.iter().map(String::as_str).collect();
         let is_local = matches!(words[..], ["init" | "join", ..] | ["control", "promote", ..]);
-        let mut command = self.command(if is_local { &self.of_nodes } else { &self.of_commands }, &step.node, &words);
+        let mut command =
+            self.command(if is_local { &self.node_program } else { &self.command_program }, &step.node, &words);
         command.arg("--json").arg("--node").arg(self.path(&format!("{}.sock", step.node)));
         command
     }

@@ -189,7 +189,8 @@ impl ActorRegistry {
         }
         let sampled = lock(&self.0.sampled);
         for (path, event) in sampled.iter().filter(|(_, event)| event.trace == trace) {
-            let known = found.iter().any(|(of, at)| of == path && at.number == event.number);
+            let known =
+                found.iter().any(|(found_path, found_event)| found_path == path && found_event.number == event.number);
             if !known && found.len() < max {
                 found.push((path.clone(), event.clone()));
             }

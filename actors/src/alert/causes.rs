@@ -31,9 +31,9 @@ struct Outages<'a> {
 
 pub(super) fn find(problems: &[Problem], state: &ClusterState) -> Causes {
     let ids: BTreeMap<&str, NodeId> = state.nodes.iter().map(|(id, node)| (node.name.as_str(), *id)).collect_map();
-    let of_fleet = || problems.iter().filter(|problem| problem.reporter().is_none());
+    let fleet_problems = || problems.iter().filter(|problem| problem.reporter().is_none());
     let lost = |codes: &[&str]| {
-        let found = of_fleet().filter(|problem| codes.contains(&problem.code.as_str()));
+        let found = fleet_problems().filter(|problem| codes.contains(&problem.code.as_str()));
         found.filter_map(|problem| Some((*ids.get(name(problem))?, problem))).collect_map()
     };
     let nodes = lost(&["NODE_SILENT", "CONTROL_SILENT"]);
@@ -44,7 +44,8 @@ pub(super) fn find(problems: &[Problem], state: &ClusterState) -> Causes {
             relays.insert(*id, *problem);
         }
     }
-    let outages = Outages { nodes, relays, has_no_relay: of_fleet().any(|problem| problem.code == "RELAYS_NONE") };
+    let outages =
+        Outages { nodes, relays, has_no_relay: fleet_problems().any(|problem| problem.code == "RELAYS_NONE") };
     let explained = |problem: &Problem| {
         let cause = outages.cause(source(problem, &ids, state)?);
         Some((problem.key(), cause.map(Problem::key)))

@@ -15,7 +15,7 @@ pub(super) struct Addresses {
     grace: Duration,
     /// The number of unanswered probes during which other addresses are tried only after the current address fails.
     /// Changing the address closes the write connections, so a slow response alone must not trigger a change.
-    patience: u64,
+    tolerated_failures: u64,
     /// A lookup outlives the probe that started it, so that a hung resolver has only one query in flight.
     lookup: tokio::sync::Mutex<Option<Pending<Vec<SocketAddr>>>>,
     known: Mutex<ResolvedAddresses>,
@@ -39,7 +39,7 @@ impl Addresses {
             listed,
             grace: Duration::from_millis(settings.timeout_ms) / LOOKUP_WAIT_SHARE,
             // The last probe before the node would be excluded tries all addresses.
-            patience: settings.unhealthy_after.saturating_sub(1).max(1),
+            tolerated_failures: settings.unhealthy_after.saturating_sub(1).max(1),
             lookup: tokio::sync::Mutex::default(),
             known: Mutex::new(ResolvedAddresses {
                 all: remembered.into_iter().collect(),
@@ -144,7 +144,7 @@ impl Addresses {
         let mut order = known.all.clone();
         order.stable_sort_by_key(|address| Some(*address) != known.used);
         known.failed_probes += 1;
-        let waits = order.first().copied() == known.used && known.failed_probes <= self.patience;
+        let waits = order.first().copied() == known.used && known.failed_probes <= self.tolerated_failures;
         (order, waits)
     }
 }

@@ -171,12 +171,12 @@ impl Inner {
 
     /// Counts a connection to the node.
     fn count(&mut self, port: Port, target: &Target) {
-        let count = |of: &mut NodeConnections| {
-            *port_counts(&mut of.counts, port) += 1;
-            of.address = Some(target.address);
+        let count = |node_connections: &mut NodeConnections| {
+            *port_counts(&mut node_connections.counts, port) += 1;
+            node_connections.address = Some(target.address);
         };
         match self.nodes.get_mut(&target.node) {
-            Some(of) => count(of),
+            Some(node_connections) => count(node_connections),
             None => count(self.nodes.entry(target.node.clone()).or_default()),
         }
     }
@@ -184,11 +184,11 @@ impl Inner {
     /// Removes a connection from its node's count.
     fn uncount(&mut self, bound: &RoutedConnection) {
         let node = &bound.target.node;
-        let unused = self.nodes.get_mut(node).is_some_and(|of| {
-            let count = port_counts(&mut of.counts, bound.port);
+        let unused = self.nodes.get_mut(node).is_some_and(|node_connections| {
+            let count = port_counts(&mut node_connections.counts, bound.port);
             *count = count.saturating_sub(1);
-            of.counted = of.counted.min(both_ports(of.counts));
-            both_ports(of.counts) == 0
+            node_connections.counted = node_connections.counted.min(both_ports(node_connections.counts));
+            both_ports(node_connections.counts) == 0
         });
         // Nodes that left the list are forgotten with their last connection.
         let is_node = |target: &Target| target.node == *node;
@@ -231,10 +231,10 @@ impl Connections {
     pub(super) fn route(&self, routing: Routing) {
         let mut inner = lock(&self.inner);
         for reader in &routing.readers {
-            let of = inner.nodes.entry(reader.target.node.clone()).or_default();
-            if of.answer != reader.answer {
-                of.answer = reader.answer;
-                of.counted = both_ports(of.counts);
+            let node_connections = inner.nodes.entry(reader.target.node.clone()).or_default();
+            if node_connections.answer != reader.answer {
+                node_connections.answer = reader.answer;
+                node_connections.counted = both_ports(node_connections.counts);
             }
         }
         inner.targets.clear();
@@ -276,7 +276,7 @@ impl Connections {
         inner
             .nodes
             .iter()
-            .map(|(node, of)| (node.clone(), of.counts))
+            .map(|(node, node_connections)| (node.clone(), node_connections.counts))
             .filter(|(_, counts)| both_ports(*counts) > 0)
             .collect()
     }
@@ -298,7 +298,11 @@ impl Connections {
     pub(super) fn read_addresses(&self) -> BTreeSet<SocketAddr> {
         let inner = lock(&self.inner);
         let routed = inner.routing.readers.iter().map(|reader| reader.target.address);
-        let open = inner.nodes.values().filter(|of| of.counts.ro > 0).filter_map(|of| of.address);
+        let open = inner
+            .nodes
+            .values()
+            .filter(|node_connections| node_connections.counts.ro > 0)
+            .filter_map(|node_connections| node_connections.address);
         routed.chain(open).collect()
     }
 
@@ -372,9 +376,12 @@ impl ConnectionGuard {
         }
         let nodes = &inner.nodes;
         let load = |node: &str| {
-            let of = nodes.get(node);
-            let open = of.map_or(0, |of| both_ports(of.counts));
-            Load { open, since: open.saturating_sub(of.map_or(0, |of| of.counted)) }
+            let node_connections = nodes.get(node);
+            let open = node_connections.map_or(0, |node_connections| both_ports(node_connections.counts));
+            Load {
+                open,
+                since: open.saturating_sub(node_connections.map_or(0, |node_connections| node_connections.counted)),
+            }
         };
         let last = inner.last_reader.as_ref().map(|target| target.node.as_str());
         let target = match port {

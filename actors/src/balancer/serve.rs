@@ -46,17 +46,17 @@ pub(super) async fn accept(shared: Arc<Shared>, frontend: Arc<Frontend>) {
         due
     };
     loop {
-        if let Some(room) = shared.connections.wait_for_capacity() {
+        if let Some(capacity_freed) = shared.connections.wait_for_capacity() {
             if should_log(&shared) {
                 let open = shared.connections.capacity();
                 tracing::warn!(port = port.as_str(), open, "connection limit reached; pausing new connections");
             }
-            room.await;
+            capacity_freed.await;
         }
         match shared.intake.accept(&*listener).await {
             Ok(client) => {
-                let of = Arc::clone(&shared);
-                shared.connections.spawn(|guard| serve(of, guard, port, here, client));
+                let task_shared = Arc::clone(&shared);
+                shared.connections.spawn(|guard| serve(task_shared, guard, port, here, client));
             }
             Err(error) => {
                 if should_log(&shared) {

@@ -73,8 +73,9 @@ fn describe(
     served: &SecureHost,
     name: &dyn Fn(NodeId) -> String,
 ) -> (CertificateStatus, Option<CertificateIssue>) {
-    let of_node = |node: &NodeId| situation.reports.get(node).and_then(|report| report.hosts.get(host)).copied();
-    let shown: Vec<(String, Option<Shown>)> = served.nodes.iter().map(|node| (name(*node), of_node(node))).collect();
+    let node_report = |node: &NodeId| situation.reports.get(node).and_then(|report| report.hosts.get(host)).copied();
+    let shown: Vec<(String, Option<Shown>)> =
+        served.nodes.iter().map(|node| (name(*node), node_report(node))).collect();
     let nodes = shown.iter().map(|(node, shown)| NodeCertificate {
         node: node.clone(),
         source: shown.map(|shown| shown.source),

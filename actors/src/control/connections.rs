@@ -167,16 +167,16 @@ async fn fetch_snapshots(context: &Arc<ControlContext>, connection: &Connection)
         let base = present.filter(|held| held.signed.is_some() && !wants_whole);
         let request = poll_request(context, connection, held.max(refused), base.as_ref());
         let asked = context.node.now();
-        let answer = tokio::select! {
+        let response = tokio::select! {
             biased;
             // Another control node delivered the snapshot, so cancel this poll and start the next.
             () = other_snapshot_accepted, if matches!(request, ControlRequest::SnapshotPoll(_)) => continue,
-            answer = connection.call::<ControlRequest, ControlResponse>(&request, SNAPSHOT_POLL) => answer,
+            response = connection.call::<ControlRequest, ControlResponse>(&request, SNAPSHOT_POLL) => response,
         };
         // A snapshot that arrived immediately may be older, but every lease renewal produces a new one.
         let was_awaited = context.node.now().duration_since(asked) >= SNAPSHOT_WAIT;
         let age_max = if was_awaited { Duration::ZERO } else { POLICY_LEASE_RENEW_INTERVAL * 2 };
-        match answer {
+        match response {
             Ok(ControlResponse::Snapshot(signed)) => {
                 let origin = Origin::default();
                 refused = receive(context, connection, &signed, held, age_max, origin).await.unwrap_or_default();
@@ -325,7 +325,7 @@ async fn serve_requests(context: &Arc<ControlContext>, connection: &Connection) 
             tokio::spawn(async move { tunnel::accept(&context, None, peer.get(), opened).await });
         }
     };
-    let answer_request = {
+    let handle_request = {
         let context = Arc::clone(context);
         let peer = connection.peer();
         move |request: ControlRequest, _: MonotonicTime| {
@@ -339,7 +339,7 @@ async fn serve_requests(context: &Arc<ControlContext>, connection: &Connection) 
             }
         }
     };
-    let closed = connection.serve_with_tunnels(answer_request, Some(Box::new(accept_tunnel))).await;
+    let closed = connection.serve_with_tunnels(handle_request, Some(Box::new(accept_tunnel))).await;
     closed.to_string()
 }
 

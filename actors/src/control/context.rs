@@ -157,8 +157,8 @@ impl ControlContext {
     /// The cluster's format level, as far as this node knows. The level never decreases, so it is safe to write at an
     /// outdated one.
     pub fn level(&self) -> Level {
-        let of_snapshot = self.node.snapshot().map_or(Level::FIRST, |accepted| accepted.content.level);
-        self.group().map_or(of_snapshot, |group| group.state().level)
+        let snapshot_level = self.node.snapshot().map_or(Level::FIRST, |accepted| accepted.content.level);
+        self.group().map_or(snapshot_level, |group| group.state().level)
     }
 
     /// Returns the releases of this node and of the nodes that report to it. On the leader, that includes nodes that

@@ -111,7 +111,7 @@ async fn call_local(context: &ControlContext, call: RemoteCall) -> Result<Remote
 /// Handles a control node's call on a connection that this node dialed.
 pub(crate) async fn answer(context: &ControlContext, peer: &PeerIdentity, request: ControlRequest) -> ControlResponse {
     let ours = |node: NodeId| node == context.node.me && peer.roles.contains(&Role::Control);
-    let answer = match request {
+    let result = match request {
         ControlRequest::PageGet { node, path } if ours(node) => call_local(context, RemoteCall::Page(path)).await,
         ControlRequest::RemoteAction { node, path } if ours(node) => {
             call_local(context, RemoteCall::Act { path, body: Vec::new() }).await
@@ -121,11 +121,11 @@ pub(crate) async fn answer(context: &ControlContext, peer: &PeerIdentity, reques
         }
         _ => Err(control_only_error()),
     };
-    respond(answer)
+    respond(result)
 }
 
-pub(crate) fn respond(answer: Result<RemoteResponse, Refusal>) -> ControlResponse {
-    match answer {
+pub(crate) fn respond(result: Result<RemoteResponse, Refusal>) -> ControlResponse {
+    match result {
         Ok((status, body)) => ControlResponse::Api { status, body },
         Err(refusal) => ControlResponse::Refused(refusal),
     }
@@ -172,8 +172,8 @@ pub(crate) async fn call_from_control(
         pending_calls.spawn(in_context(doing.clone(), async move { call_control(&client, other, node, &call).await }));
     }
     let mut last = Err(unreachable);
-    while let Some(answer) = pending_calls.join_next().await {
-        match answer {
+    while let Some(result) = pending_calls.join_next().await {
+        match result {
             Ok(Ok(response)) => return Ok(response),
             // Only a control node that is connected to the node can report why the call was rejected.
             Ok(Err(refusal)) if refusal.code != code::NODE_SILENT => last = Err(refusal),

@@ -98,10 +98,10 @@ pub(super) async fn query_relay(context: Arc<ControlContext>, round: u64) {
 /// Serves a node that dialed this relay to find a control node. The connection stays open only long enough for one
 /// response.
 pub(crate) async fn serve(context: Arc<ControlContext>, connection: Connection) {
-    let of = Arc::clone(&context);
+    let child_context = Arc::clone(&context);
     let peer = connection.peer();
     let handler = move |request: DirectoryRequest| {
-        let context = Arc::clone(&of);
+        let context = Arc::clone(&child_context);
         let peer = peer.get().clone();
         async move {
             if let Some(address) = request.advertised

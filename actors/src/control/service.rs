@@ -129,26 +129,26 @@ impl ControlService {
         let peer = connection.peer();
         let share = self.inbound.add(&connection, self.context.node.now());
         let caller = Arc::new(Caller { reads: connection.level(), share, reports: PreviousReports::default() });
-        let of = Arc::clone(&self);
+        let shared_service = Arc::clone(&self);
         let opener = Arc::clone(&peer);
         let tunnels = move |opened| {
-            let service = Arc::clone(&of);
-            let peer = role::as_agreed(&of.context, opener.get().clone());
+            let service = Arc::clone(&shared_service);
+            let peer = role::as_agreed(&shared_service.context, opener.get().clone());
             if service.check_key(&peer).is_ok() {
                 tokio::spawn(
                     async move { tunnel::accept(&service.context, Some(&service.inbound), &peer, opened).await },
                 );
             }
         };
-        let of = Arc::clone(&self);
+        let shared_service = Arc::clone(&self);
         let handler = move |request: ControlRequest, deadline: MonotonicTime| {
-            let service = Arc::clone(&of);
+            let service = Arc::clone(&shared_service);
             let mut peer = peer.get().clone();
             let caller = Arc::clone(&caller);
             // Skip the role check for Raft, because a lagging member may first learn of a new control node when that
             // node contacts it as the leader.
             if !matches!(request, ControlRequest::Raft { .. }) {
-                peer = role::as_agreed(&of.context, peer);
+                peer = role::as_agreed(&shared_service.context, peer);
             }
             async move { service.answer(&peer, &caller, request, deadline).await }
         };

@@ -86,9 +86,9 @@ impl Inner {
         }
         self.swept = now;
         self.of.retain(|_, admissions| {
-            admissions.retain(|_, of| {
-                of.expire(now);
-                of.len() > 0
+            admissions.retain(|_, consumer_admissions| {
+                consumer_admissions.expire(now);
+                consumer_admissions.len() > 0
             });
             !admissions.is_empty()
         });
@@ -134,9 +134,9 @@ impl AdmissionTable {
     fn take(&self, admission: &Admission) -> bool {
         let mut taken = false;
         self.inner().of.retain(|_, admissions| {
-            if let Some(of) = admissions.get_mut(&admission.consumer) {
-                taken |= of.take(admission);
-                if of.len() == 0 {
+            if let Some(consumer_admissions) = admissions.get_mut(&admission.consumer) {
+                taken |= consumer_admissions.take(admission);
+                if consumer_admissions.len() == 0 {
                     admissions.remove(&admission.consumer);
                 }
             }
@@ -149,9 +149,9 @@ impl AdmissionTable {
     /// arrived.
     pub fn expects_stream(&self, now: MonotonicTime, consumer: NodeId) -> bool {
         let inner = self.inner();
-        let mut of_relays = inner.of.values().filter_map(|admissions| admissions.get(&consumer));
-        of_relays.any(|of| {
-            let newest = of.by_number.values().next_back();
+        let mut per_relay = inner.of.values().filter_map(|admissions| admissions.get(&consumer));
+        per_relay.any(|consumer_admissions| {
+            let newest = consumer_admissions.by_number.values().next_back();
             newest.is_some_and(|(_, received)| now.duration_since(*received) < ADMISSION_FRESH)
         })
     }

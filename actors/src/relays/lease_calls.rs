@@ -56,9 +56,9 @@ impl LeaseCalls {
         let Ok(place) = Arc::clone(&self.places).try_acquire_owned() else {
             return self.call_batched(connection, level, request).await;
         };
-        let (sender, answer) = oneshot::channel();
+        let (sender, receiver) = oneshot::channel();
         call(connection.clone(), vec![(request, sender)], place).await;
-        receive(answer).await
+        receive(receiver).await
     }
 
     /// Queues a request for the next batch, and returns the response. Each call runs in its own task, so a canceled
@@ -69,7 +69,7 @@ impl LeaseCalls {
         level: Level,
         request: Vec<u8>,
     ) -> Response {
-        let (sender, answer) = oneshot::channel();
+        let (sender, receiver) = oneshot::channel();
         let is_first = {
             let mut waiting = lock(&self.waiting);
             if waiting.len() >= LEASE_REQUESTS_WAITING_MAX {
@@ -81,7 +81,7 @@ impl LeaseCalls {
         if is_first {
             tokio::spawn(in_context(context(), Arc::clone(self).send_waiting(connection.clone(), level)));
         }
-        receive(answer).await
+        receive(receiver).await
     }
 
     /// Starts calls, oldest requests first, until the queue is empty.
@@ -117,8 +117,8 @@ impl LeaseCalls {
     }
 }
 
-async fn receive(answer: oneshot::Receiver<Response>) -> Response {
-    answer.await.unwrap_or_else(|_| Err("the node is stopping".to_owned()))
+async fn receive(receiver: oneshot::Receiver<Response>) -> Response {
+    receiver.await.unwrap_or_else(|_| Err("the node is stopping".to_owned()))
 }
 
 /// Makes one call, and passes each response to its requester.
@@ -130,29 +130,32 @@ async fn call(connection: Connection, batch: Vec<Request>, _place: OwnedSemaphor
         NodeRequest::Leases { requests }
     };
     let all = |error: String| vec![Err(error); senders.len()];
-    let answers = match connection.call(&call, CALL_TIMEOUT).await {
+    let responses = match connection.call(&call, CALL_TIMEOUT).await {
         Ok(NodeResponse::Lease { response }) if senders.len() == 1 => vec![Ok(response)],
         Ok(NodeResponse::Leases { responses }) if responses.len() == senders.len() => responses,
         Ok(NodeResponse::Refused(refusal)) => all(refusal.to_string()),
         Ok(_) => all("the relay sent an unexpected response".to_owned()),
         Err(error) => all(error.to_string()),
     };
-    for (sender, answer) in senders.into_iter().zip(answers) {
-        _ = sender.send(answer);
+    for (sender, response) in senders.into_iter().zip(responses) {
+        _ = sender.send(response);
     }
 }
 
 /// On a relay, awaits the responses for one call concurrently, because each may wait for the disk. Responses that are
 /// still missing when `limit` completes become errors.
-pub(super) async fn collect_responses(answers: Vec<ResponseFuture>, limit: impl Future<Output = ()>) -> Vec<Response> {
-    let mut collected = vec![None; answers.len()];
+pub(super) async fn collect_responses(
+    responses: Vec<ResponseFuture>,
+    limit: impl Future<Output = ()>,
+) -> Vec<Response> {
+    let mut collected = vec![None; responses.len()];
     let mut awaited = JoinSet::new();
-    for (index, answer) in answers.into_iter().enumerate() {
-        awaited.spawn(async move { (index, answer.await) });
+    for (index, response) in responses.into_iter().enumerate() {
+        awaited.spawn(async move { (index, response.await) });
     }
     let collect = async {
-        while let Some(Ok((index, answer))) = awaited.join_next().await {
-            collected[index] = Some(answer);
+        while let Some(Ok((index, response))) = awaited.join_next().await {
+            collected[index] = Some(response);
         }
     };
     tokio::select! {
@@ -161,7 +164,7 @@ pub(super) async fn collect_responses(answers: Vec<ResponseFuture>, limit: impl 
         () = limit => {}
     }
     let late = || Err("timed out waiting for the relay's decision".to_owned());
-    collected.into_iter().map(|answer| answer.unwrap_or_else(late)).collect()
+    collected.into_iter().map(|response| response.unwrap_or_else(late)).collect()
 }
 
 #[cfg(test)]
@@ -179,8 +182,11 @@ mod tests {
             })
         };
         let began = Instant::now();
-        let answers = collect_responses(vec![after(1), after(60), after(0)], sleep(Duration::from_secs(2))).await;
-        assert!(matches!(&answers[..], [Ok(first), Err(_), Ok(last)] if first == &[1] && last == &[0]), "{answers:?}");
+        let responses = collect_responses(vec![after(1), after(60), after(0)], sleep(Duration::from_secs(2))).await;
+        assert!(
+            matches!(&responses[..], [Ok(first), Err(_), Ok(last)] if first == &[1] && last == &[0]),
+            "{responses:?}"
+        );
         assert_eq!(began.elapsed(), Duration::from_secs(2));
     }
 }

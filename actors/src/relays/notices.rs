@@ -28,8 +28,8 @@ pub(super) struct Notice {
 
 impl Notice {
     async fn send(self, session: Connection, number: u64) {
-        let answer = session.call::<RelayRequest, RelayResponse>(&self.request, CALL_TIMEOUT).await;
-        let event = match (self.ask, answer) {
+        let result = session.call::<RelayRequest, RelayResponse>(&self.request, CALL_TIMEOUT).await;
+        let event = match (self.ask, result) {
             (Some(ask), response) => Event::Answered { ask, response: response.map_err(|error| error.to_string()) },
             (None, Ok(_)) => Event::Activity { connection: number },
             // If the node does not respond, pings end its session, and the node then discards all of the session's

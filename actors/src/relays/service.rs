@@ -128,20 +128,20 @@ pub(crate) async fn serve(context: Arc<RelaysContext>, connection: Connection) {
     if relay.send(Event::Connected { connection: number, node, public }).is_ok() {
         let (notices, notice_receiver) = mpsc::channel(NOTICES_PER_SESSION_MAX);
         context.served(|served| served.insert(number, notices));
-        let of = Arc::clone(&context);
+        let child_context = Arc::clone(&context);
         let to = relay.clone();
         let asked = connection.clone();
         let switch_of = Arc::clone(&switch);
         let handler = move |request: NodeRequest| {
             let session = SwitchSession(number);
-            let challenge = Challenge(of.node.entropy.next_u64());
+            let challenge = Challenge(child_context.node.entropy.next_u64());
             switch_of.member_at(node, asked.remote_address());
             match &request {
                 NodeRequest::AddressProof { challenge } => _ = switch_of.confirm_session_address(session, *challenge),
                 // Every request reveals the node's current address.
                 _ => switch_of.check_session_address(session, asked.remote_address(), challenge),
             }
-            let context = Arc::clone(&of);
+            let context = Arc::clone(&child_context);
             let relay = to.clone();
             async move { answer(&context, &relay, number, request).await }
         };
@@ -172,8 +172,8 @@ async fn answer(context: &RelaysContext, relay: &Me, connection: u64, request: N
             }
         }
         NodeRequest::Lease { request } => {
-            let answer = handle_lease_request(context, connection, request).await;
-            return answer.map_or_else(lease_request_failed, |response| NodeResponse::Lease { response });
+            let result = handle_lease_request(context, connection, request).await;
+            return result.map_or_else(lease_request_failed, |response| NodeResponse::Lease { response });
         }
         NodeRequest::Leases { requests } => return handle_lease_requests(context, connection, requests).await,
         NodeRequest::Admit { .. } | NodeRequest::AdmitBatch { .. } | NodeRequest::LaneOpen { .. } => {
@@ -223,8 +223,8 @@ async fn handle_lease_requests(context: &RelaysContext, connection: u64, request
     if requests.len() > LEASE_BATCH_MAX {
         return lease_request_failed(format!("a call can contain at most {LEASE_BATCH_MAX} lease requests"));
     }
-    let answers = requests.iter().map(|request| handle_lease_request(context, connection, request)).collect();
-    let responses = collect_responses(answers, sleep(&*context.node.clock, RESPONSE_WAIT)).await;
+    let pending = requests.iter().map(|request| handle_lease_request(context, connection, request)).collect();
+    let responses = collect_responses(pending, sleep(&*context.node.clock, RESPONSE_WAIT)).await;
     NodeResponse::Leases { responses }
 }
 

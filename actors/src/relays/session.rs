@@ -115,9 +115,9 @@ impl SessionHandler {
         let relay = self.relay;
         let back = me.clone();
         let work = async move {
-            let of = Arc::clone(&context);
+            let child_context = Arc::clone(&context);
             let handler = move |request: RelayRequest| {
-                let context = Arc::clone(&of);
+                let context = Arc::clone(&child_context);
                 async move { answer(&context, relay, request).await }
             };
             let closed = connection.serve::<RelayRequest, RelayResponse, _, _>(handler).await;

@@ -118,11 +118,11 @@ impl SchedulerHandler {
         store.open(repository.clone(), may_create).await?;
         let opened = OpenRepository { store, repository, is_new: may_create, maintenance };
         opened.repair_if_requested().await?;
-        let mut made = opened.store.back_up_cluster(opened.repository.clone(), document, run).await?;
+        let mut backup = opened.store.back_up_cluster(opened.repository.clone(), document, run).await?;
         if let Some(secret) = lacking.first() {
-            made.warning = Some(format!("the backup lacks a value of the secret {secret}"));
+            backup.warning = Some(format!("the backup lacks a value of the secret {secret}"));
         }
-        opened.finish(made).await
+        opened.finish(backup).await
     }
 }
 
@@ -252,11 +252,11 @@ impl Workloads {
         // Clear these fields below format level 5. The log would otherwise reject the whole proposal, including its
         // steps for other workloads.
         for errand in errands.values_mut() {
-            if let ErrandState::BackedUp(Ok(made)) = &mut errand.state
+            if let ErrandState::BackedUp(Ok(backup)) = &mut errand.state
                 && self.node.snapshot().is_none_or(|snapshot| snapshot.content.level < Level(5))
             {
-                made.check = None;
-                made.contents = None;
+                backup.check = None;
+                backup.contents = None;
             }
         }
         if !errands.is_empty()

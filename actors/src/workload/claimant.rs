@@ -109,12 +109,12 @@ impl ClaimantHandler {
         let call = async move {
             let bytes = loop {
                 let encoded = codec::encode(&request);
-                let answer = if is_tick_aligned {
+                let response = if is_tick_aligned {
                     relays.call_batched(voter.relay(), encoded)
                 } else {
                     relays.call(voter.relay(), encoded)
                 };
-                match answer.await {
+                match response.await {
                     Ok(bytes) => break bytes,
                     Err(_) if node.now() < retries_until => sleep(&*node.clock, RETRY_PAUSE).await,
                     Err(_) => return,

@@ -76,7 +76,7 @@ impl Workloads {
         if let Some(workload) = self.stopped_for_restore() {
             return Some(format!("a restore is writing the files of {workload}"));
         }
-        let of_workload = |workload: Name| {
+        let workload_obstacle = |workload: Name| {
             let replica = self.replicas.get(&workload)?;
             if replica.handle.containers().is_some_and(ContainerHandle::is_launching) {
                 return Some(format!("the containers of {workload} are being started"));
@@ -87,7 +87,7 @@ impl Workloads {
         };
         let job =
             || self.has_jobs().then(|| "a command is using this host's replicas or its container engine".to_owned());
-        self.replicas.running().into_iter().find_map(of_workload).or_else(job)
+        self.replicas.running().into_iter().find_map(workload_obstacle).or_else(job)
     }
 
     pub(super) fn set_reloading(&self, is_reloading: bool) {

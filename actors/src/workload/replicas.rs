@@ -131,7 +131,7 @@ struct KnownUsage {
 impl KnownUsage {
     fn measure(&mut self, epoch: Epoch, now: MonotonicTime, cpu: Option<Duration>) {
         let Some(cpu) = cpu else { return };
-        match self.sample.filter(|(of, ..)| *of == epoch) {
+        match self.sample.filter(|(sample_epoch, ..)| *sample_epoch == epoch) {
             None => {
                 self.sample = Some((epoch, now, cpu));
                 self.cpu_percent = None;

@@ -126,7 +126,7 @@ impl Routing {
     ) -> Arc<Self> {
         let started = node.now();
         let (image_streams, places, loads, requests) = Default::default();
-        let answers = ResponseCounts::new(report_soon);
+        let response_counts = ResponseCounts::new(report_soon);
         let routing = Arc::new(Self {
             node,
             voters,
@@ -139,7 +139,7 @@ impl Routing {
             checks: AddressChecks::default(),
             loads,
             outcomes: Outcomes::default(),
-            answers,
+            answers: response_counts,
             requests,
             ingress_setup: OnceLock::new(),
             ingress_load: OnceLock::new(),

@@ -136,10 +136,10 @@ fn replace_replicas<'a>(
     let Successors { mut nodes, decider, reasons } = line;
     forecast.reasons = reasons;
 
-    let mut has_room = true;
+    let mut has_capacity = true;
     while forecast.successors.len() < lost && !nodes.is_empty() {
         let node = nodes.remove(next_placement(workload, &nodes, decider, arrivals));
-        has_room &= has_capacity_on(workload, node, arrivals);
+        has_capacity &= has_capacity_on(workload, node, arrivals);
         let arrived = arrivals.entry(node).or_default();
         *arrived = arrived.plus(workload.need);
         forecast.successors.push(node.to_owned());
@@ -148,7 +148,7 @@ fn replace_replicas<'a>(
     if replaced < lost && forecast.reasons.is_empty() {
         forecast.reasons.push(if decider == Decider::SpareVoters { Reason::NoSpare } else { Reason::NoOtherNode });
     }
-    if !has_room {
+    if !has_capacity {
         forecast.reasons.push(Reason::NoRoom);
     }
     if replaced > 0 {
@@ -168,7 +168,7 @@ fn replace_replicas<'a>(
 
 /// The index in `nodes` of the next node to get a replica. Only a leader can skip a node that is full.
 fn next_placement(workload: &Workload, nodes: &[&str], decider: Decider, arrivals: &Arrivals<'_>) -> usize {
-    if !matches!(decider, Decider::Leader { prefers_room: true }) {
+    if !matches!(decider, Decider::Leader { prefers_capacity: true }) {
         return 0;
     }
     nodes.iter().position(|node| has_capacity_on(workload, node, arrivals)).unwrap_or(0)

@@ -49,13 +49,16 @@ fn rewritten(address: &str, from: &str, to: &str) -> Option<String> {
 /// Returns the current URL for a request that uses an old URL.
 #[doc(hidden)]
 pub fn new_address(method: &str, address: &str) -> Option<String> {
-    OLD_PATHS.iter().filter(|(of, ..)| *of == method).find_map(|(_, old, new)| rewritten(address, old, new))
+    OLD_PATHS
+        .iter()
+        .filter(|(old_method, ..)| *old_method == method)
+        .find_map(|(_, old, new)| rewritten(address, old, new))
 }
 
 /// Returns the old URL to retry with after an older node has rejected a request as unknown.
 #[doc(hidden)]
 pub fn old_address(method: &str, address: &str, refused: &Failure) -> Option<String> {
-    let mut paths = OLD_PATHS.iter().filter(|(of, ..)| *of == method && is_unknown_request(refused));
+    let mut paths = OLD_PATHS.iter().filter(|(old_method, ..)| *old_method == method && is_unknown_request(refused));
     paths.find_map(|(_, old, new)| rewritten(address, new, old))
 }
 
@@ -114,7 +117,7 @@ pub fn add_old_names(address: &str, data: &mut Value, packet_bytes: Option<u32>)
 
 /// Adds the old field names to the JSON output of the command whose first word is `noun`.
 pub fn add_old_names_of_command(noun: &str, data: &mut Value) {
-    for (_, rules) in COMMANDS.iter().filter(|(of, _)| *of == noun) {
+    for (_, rules) in COMMANDS.iter().filter(|(old_noun, _)| *old_noun == noun) {
         add_old(rules, data, None);
     }
 }

@@ -60,9 +60,9 @@ impl Sampler {
         }
         let own_zone = own.and_then(|own| self.nodes.get(&own));
         let sizes = self.zones.iter().enumerate().map(|(zone, size)| size - usize::from(own_zone == Some(&zone)));
-        let of_zones: usize = sizes.map(|size| size.min(PROBERS_PER_ZONE)).sum();
+        let zone_probers: usize = sizes.map(|size| size.min(PROBERS_PER_ZONE)).sum();
         let further_before: usize = before.iter().map(|before| before.saturating_sub(PROBERS_PER_ZONE)).sum();
-        of_zones + further_before < PROBERS
+        zone_probers + further_before < PROBERS
     }
 }
 

@@ -205,10 +205,10 @@ impl Agent {
         let mut fresh: Vec<_> = self.heard.iter().filter(|(_, heard)| heard.is_fresh(now, table)).collect();
         fresh.stable_sort_by_key(|(_, heard)| heard.at);
         let confirmed_at = fresh.iter().map(|&(balancer, heard)| {
-            let made = heard.report.made;
+            let reported_at = heard.report.made;
             let ahead = heard.at.duration_since(fresh[fresh.len() / 2].1.at);
-            let at = MonotonicTime(made.at.0.saturating_sub(ahead.as_nanos() as u64));
-            (balancer.clone(), Timestamp { at, ..made })
+            let at = MonotonicTime(reported_at.at.0.saturating_sub(ahead.as_nanos() as u64));
+            (balancer.clone(), Timestamp { at, ..reported_at })
         });
         confirmed_at.collect_map()
     }

@@ -120,9 +120,11 @@ impl BalancerReport {
         self.relays = core::mem::take(&mut self.relays).into_iter().take(RELAYS_MAX).collect_map();
         self.namespaces.retain(|load| load.namespace.as_str().len() <= NAMESPACE_BYTES_MAX);
         self.namespaces.truncate(NAMESPACES_REPORTED_MAX);
-        let of_relays = self.relays.values_mut().map(|health| &mut health.reason);
-        let of_namespaces = self.namespaces.iter_mut().map(|load| &mut load.reason);
-        for text in of_relays.chain(of_namespaces).chain(&mut self.unavailable).chain(&mut self.refused_snapshot) {
+        let relay_reasons = self.relays.values_mut().map(|health| &mut health.reason);
+        let namespace_reasons = self.namespaces.iter_mut().map(|load| &mut load.reason);
+        for text in
+            relay_reasons.chain(namespace_reasons).chain(&mut self.unavailable).chain(&mut self.refused_snapshot)
+        {
             *text = cleaned(text, REASON_BYTES_MAX);
         }
     }

@@ -166,8 +166,8 @@ fn fill(chosen: &mut Vec<NodeId>, before: &[NodeId], relays: &[(NodeId, &PairRel
     let Some(closest) = relays.iter().map(|(.., round_trip)| *round_trip).min() else { return };
     let stays =
         |known: &&NodeId| relays.iter().any(|candidate| candidate.0 == **known && is_near_enough(candidate.2, closest));
-    let room = count.saturating_sub(chosen.len());
-    chosen.extend(before.iter().filter(stays).take(room));
+    let free_slots = count.saturating_sub(chosen.len());
+    chosen.extend(before.iter().filter(stays).take(free_slots));
     while chosen.len() < count {
         let free = relays.iter().filter(|(relay, _, duration)| !chosen.contains(relay) && is_near(*duration, closest));
         let shared = |path: &PairRelay| chosen.iter().any(|relay| path.shares.contains(relay));

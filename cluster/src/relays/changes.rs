@@ -230,9 +230,12 @@ mod tests {
         let before: BTreeMap<_, _> = (1..=30).map(|relay| (NodeId(relay), view.clone())).collect();
         let mut after = before.clone();
         after.insert(NodeId(31), RelayView { ready: false, ..view });
-        let of = |relays| Wanted { relays, links: &none };
+        let wanted_with = |relays| Wanted { relays, links: &none };
         let start = Change::SessionStart { relay: NodeId(31), address: "fra:9443".into() };
-        assert_eq!(changes(ME, Some(of(&before)), of(&after)), [start, Change::SessionPace { seconds: 11 }]);
+        assert_eq!(
+            changes(ME, Some(wanted_with(&before)), wanted_with(&after)),
+            [start, Change::SessionPace { seconds: 11 }]
+        );
     }
 
     #[test]
@@ -240,10 +243,12 @@ mod tests {
         let calm = relays("fra:9443", false);
         let drained = relays("fra:9443", true);
         let none = BTreeMap::new();
-        let of = |relays| Wanted { relays, links: &none };
+        let wanted_with = |relays| Wanted { relays, links: &none };
         let reports_drain =
-            |before, after| changes(ME, before, of(after)).contains(&Change::Drain { relay: NodeId(2) });
-        assert!(!reports_drain(None, &calm) && reports_drain(Some(of(&calm)), &drained));
-        assert!(!reports_drain(Some(of(&drained)), &drained) && reports_drain(Some(of(&drained)), &calm));
+            |before, after| changes(ME, before, wanted_with(after)).contains(&Change::Drain { relay: NodeId(2) });
+        assert!(!reports_drain(None, &calm) && reports_drain(Some(wanted_with(&calm)), &drained));
+        assert!(
+            !reports_drain(Some(wanted_with(&drained)), &drained) && reports_drain(Some(wanted_with(&drained)), &calm)
+        );
     }
 }

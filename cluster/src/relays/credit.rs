@@ -223,8 +223,8 @@ impl Window {
     /// down to 0, because reads would otherwise keep getting smaller.
     #[must_use]
     pub fn room(&self, size: u64) -> u64 {
-        let room = size.saturating_sub(self.under_way());
-        if room < size / 8 || self.asks.len() >= CREDIT_ASKS_MAX { 0 } else { room }
+        let available = size.saturating_sub(self.under_way());
+        if available < size / 8 || self.asks.len() >= CREDIT_ASKS_MAX { 0 } else { available }
     }
 
     pub fn note_sent(&mut self, bytes: u64, carrier: Carrier) {

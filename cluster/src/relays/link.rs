@@ -276,13 +276,13 @@ mod tests {
 
     #[test]
     fn target_closes_only_the_flows_of_a_removed_consumer() {
-        let of = |consumers: &[u64]| {
+        let view_with = |consumers: &[u64]| {
             let consumers = consumers.iter().copied().map(NodeId).collect();
             Box::new(LinkView { consumers, target_address: Some("db:1".into()), ..*view(1, None) })
         };
-        let mut link = Link::new(LinkId(1), of(&[1]));
-        assert_eq!(on(&mut link, Event::Changed { view: of(&[1, 3]) }), []);
-        let effects = on(&mut link, Event::Changed { view: of(&[3, 4]) });
+        let mut link = Link::new(LinkId(1), view_with(&[1]));
+        assert_eq!(on(&mut link, Event::Changed { view: view_with(&[1, 3]) }), []);
+        let effects = on(&mut link, Event::Changed { view: view_with(&[3, 4]) });
         assert_eq!(effects, [Effect::EndFlowsFrom { consumers: [NodeId(1)].into() }]);
     }
 

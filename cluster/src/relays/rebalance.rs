@@ -65,8 +65,8 @@ pub struct RelayTopology {
 impl RelayTopology {
     /// The round trip of a circuit over a relay, if both ends reach it.
     fn round_trip_us(&self, circuit: &CircuitLoad, relay: NodeId) -> Option<u64> {
-        let of = |node| self.round_trips_us.get(&(node, relay));
-        Some(of(circuit.node)? + of(circuit.peer)?)
+        let round_trip_from = |node| self.round_trips_us.get(&(node, relay));
+        Some(round_trip_from(circuit.node)? + round_trip_from(circuit.peer)?)
     }
 
     /// Returns the round-trip time through `relay`, or `None` if the circuit would automatically leave that relay for a

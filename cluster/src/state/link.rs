@@ -113,8 +113,8 @@ impl ClusterState {
             ));
         }
 
-        let of_others: usize = self.links_except(link).map(|other| other.spec.counted_consumers()).sum();
-        let all = of_others + spec.counted_consumers();
+        let other_consumers: usize = self.links_except(link).map(|other| other.spec.counted_consumers()).sum();
+        let all = other_consumers + spec.counted_consumers();
         if all > LINK_CONSUMERS_MAX {
             return Err(Refusal::new(
                 code::TOO_MANY,

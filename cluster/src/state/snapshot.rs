@@ -180,13 +180,13 @@ impl ClusterState {
     /// The user-defined links, followed by the links of workloads. A consumer with an empty address does not listen.
     pub(super) fn all_links(&self) -> impl Iterator<Item = (LinkId, Cow<'_, LinkRecord>)> {
         let linked_hosts = workload::links::linked_hosts(&self.workloads);
-        let mut of_workloads = workload::links::to_replicas(&self.workloads, &linked_hosts);
-        of_workloads.append(&mut workload::links::to_images(&self.workloads));
-        of_workloads.append(&mut workload::links::to_data(&self.workloads));
+        let mut workload_links = workload::links::to_replicas(&self.workloads, &linked_hosts);
+        workload_links.append(&mut workload::links::to_images(&self.workloads));
+        workload_links.append(&mut workload::links::to_data(&self.workloads));
 
         // A workload may still refer to a removed node, which must neither accept nor open connections.
-        of_workloads.retain(|link| self.nodes.contains_key(&link.target));
-        for link in &mut of_workloads {
+        workload_links.retain(|link| self.nodes.contains_key(&link.target));
+        for link in &mut workload_links {
             link.consumers.retain(|consumer| self.nodes.contains_key(consumer));
         }
 
@@ -194,7 +194,7 @@ impl ClusterState {
             let container_hosts = linked_hosts.get(&stored.name);
             (*link, self.with_actual_consumers(stored, container_hosts))
         });
-        let derived = of_workloads.into_iter().map(|link| (link.link, Cow::Owned(LinkRecord::from(link))));
+        let derived = workload_links.into_iter().map(|link| (link.link, Cow::Owned(LinkRecord::from(link))));
         added.chain(derived)
     }
 

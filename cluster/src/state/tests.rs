@@ -433,9 +433,9 @@ fn links_connect_existing_nodes() {
     assert_eq!(code(spec(&[(3, "web.example:5432")], 4)), code::ADDRESS_INVALID);
     let nowhere = LinkSpec { target_address: "nowhere".to_owned(), ..spec(&[(3, listen)], 4) };
     assert_eq!(code(nowhere), code::ADDRESS_INVALID);
-    let made = fleet.done(link("db", spec(&[(3, listen)], 4)));
-    assert_eq!(made, Outcome::LinkAdded { link: LinkId(1), generation: Generation(1) });
-    assert_eq!(fleet.done(link("db", spec(&[(3, listen)], 4))), made);
+    let added = fleet.done(link("db", spec(&[(3, listen)], 4)));
+    assert_eq!(added, Outcome::LinkAdded { link: LinkId(1), generation: Generation(1) });
+    assert_eq!(fleet.done(link("db", spec(&[(3, listen)], 4))), added);
     assert_eq!(fleet.code(link("db", spec(&[(3, "127.0.0.1:1")], 4))), code::NAME_TAKEN);
     assert_eq!(fleet.code(link("db-2", spec(&[(3, "0.0.0.0:5432")], 4))), code::LISTEN_TAKEN);
     fleet.done(link("db-2", spec(&[(1, listen)], 4)));
@@ -557,12 +557,12 @@ fn balancers_are_bounded() {
     assert_eq!(fleet.code(balancer_add("one-more", balanced(&[("a", "a:1")], &[3, 4]))), code::TOO_MANY);
     let wide = |number: usize| balanced(&[("a", &format!("a-{number}:1"))], &[4]);
     let mut state = fleet.state.clone();
-    let of = |spec: BalancerSpec| BalancerRecord { spec, made: WallTime(1), changed: Version(1) };
-    state.balancers = (0..BALANCERS_MAX).map(|at| (name(&format!("b-{at}")), of(wide(at)))).collect();
+    let record_with = |spec: BalancerSpec| BalancerRecord { spec, made: WallTime(1), changed: Version(1) };
+    state.balancers = (0..BALANCERS_MAX).map(|at| (name(&format!("b-{at}")), record_with(wide(at)))).collect();
     fleet.state = state;
     assert_eq!(fleet.code(balancer_add("one-more", balanced(&[("a", "a:1")], &[3]))), code::TOO_MANY);
     let databases = |count: usize| (0..count).map(|at| (format!("d-{at}"), format!("d-{at}:1"))).collect();
-    let full = |count| of(BalancerSpec { databases: databases(count), on: BTreeSet::from([NodeId(4)]) });
+    let full = |count| record_with(BalancerSpec { databases: databases(count), on: BTreeSet::from([NodeId(4)]) });
     fleet.state.balancers = (0..BALANCER_DATABASES_MAX / 64).map(|at| (name(&format!("b-{at}")), full(64))).collect();
     assert_eq!(fleet.code(balancer_add("one-more", balanced(&[("a", "a:1")], &[3]))), code::TOO_MANY);
 }
@@ -779,8 +779,8 @@ fn node_cannot_evict_the_audit_entries_of_other_nodes() {
             assert_eq!(fleet.apply(id, moved(id, number)).refusal(), None);
         }
     }
-    let of_nodes = fleet.state.audit.iter().filter(|line| line.by != FIRST).count();
-    assert_eq!(of_nodes, AUDIT_LINES_OF_NODES_MAX);
+    let node_lines = fleet.state.audit.iter().filter(|line| line.by != FIRST).count();
+    assert_eq!(node_lines, AUDIT_LINES_OF_NODES_MAX);
     assert_eq!(fleet.state.audit[..others.len()], others);
 }
 

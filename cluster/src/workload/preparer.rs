@@ -252,8 +252,8 @@ impl Preparer {
         if self.under_way.iter().any(|(other, _)| is_same(other)) {
             return false;
         }
-        let of_workloads = self.under_way.iter().filter(|(job, _)| job.workload().is_some());
-        let same_kind_count = of_workloads.filter(|(_, pulls)| *pulls == scheduled.must_pull).count();
+        let workload_jobs = self.under_way.iter().filter(|(job, _)| job.workload().is_some());
+        let same_kind_count = workload_jobs.filter(|(_, pulls)| *pulls == scheduled.must_pull).count();
         let has_engine = self.findings.has_engine();
         match &scheduled.job {
             Job::Engine => true,

@@ -221,11 +221,11 @@ impl WorkloadRecord {
     /// Returns a node's placement. A spare is treated as a leaving placement, because it has not been told to run a
     /// replica but may be running one.
     pub(crate) fn placement_on(&self, node: NodeId) -> Option<PlacementRecord> {
-        let of_spare = |spare: &SpareRecord| PlacementRecord {
+        let spare_placement = |spare: &SpareRecord| PlacementRecord {
             replica_version: spare.version,
             is_leaving: true,
             revision: spare.revision,
         };
-        self.placements.get(&node).copied().or_else(|| self.spare(node).map(of_spare))
+        self.placements.get(&node).copied().or_else(|| self.spare(node).map(spare_placement))
     }
 }

@@ -292,34 +292,34 @@ mod tests {
     #[test]
     fn equal_size_datagrams_are_batched_and_a_shorter_one_ends_the_batch() {
         let bytes = [5; 300];
-        let of = |count: usize| transmit(&bytes[..count], (count > 100).then_some(100));
+        let transmit_first = |count: usize| transmit(&bytes[..count], (count > 100).then_some(100));
         let filled = |transmit: &Transmit<'_>, segments_max| {
             let mut entry = Entry::like(transmit, MonotonicTime::ZERO, Vec::new());
             entry.fill(transmit, 7, segments_max);
             entry
         };
-        let begun = || filled(&of(200), 64);
+        let begun = || filled(&transmit_first(200), 64);
         for (name, more, rest) in [
-            ("same size", of(200), 0),
-            ("same size, plus a shorter one", of(250), 0),
-            ("one shorter", of(60), 0),
+            ("same size", transmit_first(200), 0),
+            ("same size, plus a shorter one", transmit_first(250), 0),
+            ("one shorter", transmit_first(60), 0),
             ("several shorter", transmit(&bytes[..100], Some(50)), 100),
             ("longer", transmit(&bytes[..150], None), 150),
-            ("different ECN marking", Transmit { ecn: Some(EcnCodepoint::Ce), ..of(100) }, 100),
+            ("different ECN marking", Transmit { ecn: Some(EcnCodepoint::Ce), ..transmit_first(100) }, 100),
         ] {
             assert_eq!(begun().fill(&more, 9, 64).len(), rest, "{name}");
         }
         let mut entry = begun();
-        assert_eq!(entry.fill(&of(100), 8, 2).len(), 100, "the host accepts only two segments per send");
+        assert_eq!(entry.fill(&transmit_first(100), 8, 2).len(), 100, "the host accepts only two segments per send");
         assert_eq!(entry.number, 7);
         let level = entry.level();
-        assert!(entry.fill(&of(60), 8, 64).is_empty());
+        assert!(entry.fill(&transmit_first(60), 8, 64).is_empty());
         assert_eq!((entry.datagrams(), entry.data.len(), entry.number), (3, 260 + 3 * HEADER_BYTES, 8));
-        assert_eq!(entry.fill(&of(60), 9, 64).len(), 60, "a shorter datagram should end the batch");
+        assert_eq!(entry.fill(&transmit_first(60), 9, 64).len(), 60, "a shorter datagram should end the batch");
         entry.empty_to(level);
         assert_eq!((entry.datagrams(), entry.number), (2, 7));
         // Only one of three more datagrams fits. Its packet number is two less than that of the last datagram.
-        assert_eq!(entry.fill(&of(300), 10, 3).len(), 200);
+        assert_eq!(entry.fill(&transmit_first(300), 10, 3).len(), 200);
         assert_eq!((entry.datagrams(), entry.number), (3, 8));
         let large = vec![5; 10 * 8_936];
         let mut full = 0;

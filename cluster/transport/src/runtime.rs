@@ -238,16 +238,16 @@ mod tests {
     #[tokio::test]
     #[allow(clippy::disallowed_methods, reason = "of the two runtimes that this is about, one needs a thread")]
     async fn a_driver_stays_on_the_runtime_of_its_endpoint() {
-        let (answer, answered) = oneshot::channel();
+        let (sender, receiver) = oneshot::channel();
         let (end, ended) = oneshot::channel::<()>();
         let io_thread = tokio::task::spawn_blocking(move || {
             let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
             runtime.block_on(async {
-                answer.send((DriverRuntime::current(), Handle::current().id())).expect("the test is waiting");
+                sender.send((DriverRuntime::current(), Handle::current().id())).expect("the test is waiting");
                 ended.await.unwrap();
             });
         });
-        let (drivers, there) = answered.await.unwrap();
+        let (drivers, there) = receiver.await.unwrap();
         let (done, told) = oneshot::channel();
         let mut timer = drivers.new_timer(drivers.now() + Duration::from_millis(1));
         drivers.spawn(Box::pin(async move {

@@ -188,7 +188,7 @@ mod tests {
 
     #[test]
     fn rejects_out_of_range_time() {
-        let made = Authority::create(&"prod".parse().unwrap(), &Seeded::new(1), WallTime(u64::MAX));
-        assert_eq!(made.unwrap_err().code().as_str(), "CERTIFICATE_UNWRITABLE");
+        let result = Authority::create(&"prod".parse().unwrap(), &Seeded::new(1), WallTime(u64::MAX));
+        assert_eq!(result.unwrap_err().code().as_str(), "CERTIFICATE_UNWRITABLE");
     }
 }

@@ -95,11 +95,11 @@ pub(super) fn listed(count: usize) -> BTreeMap<String, String> {
 
 impl Databases {
     fn answer(&self, node: usize) -> ProbeAnswer {
-        let of = self.nodes[node];
+        let database = self.nodes[node];
         // A primary lists the followers of its epoch, so an isolated primary lists none.
         let follows = |other: &usize| {
             let other = &self.nodes[*other];
-            other.up && other.role == Role::Secondary && other.epoch == of.epoch
+            other.up && other.role == Role::Secondary && other.epoch == database.epoch
         };
         let replicas = (0..NODES).filter(follows).map(|other| Replica::Identity(name(other)));
         ProbeAnswer {
@@ -107,14 +107,14 @@ impl Databases {
             identity: Some(name(node)),
             server: Some(name(node)),
             cluster: Some("7".to_owned()),
-            role: of.role,
-            writable: of.role == Role::Primary,
-            epoch: of.epoch,
+            role: database.role,
+            writable: database.role == Role::Primary,
+            epoch: database.epoch,
             connections: 10,
             connections_max: 100,
             active: 0,
-            position: Some(Position::bytes(of.position)),
-            replicas: if of.role == Role::Primary { replicas.collect() } else { Vec::new() },
+            position: Some(Position::bytes(database.position)),
+            replicas: if database.role == Role::Primary { replicas.collect() } else { Vec::new() },
             streams_as: None,
             refused: None,
             version: "sim".to_owned(),

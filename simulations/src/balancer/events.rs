@@ -116,8 +116,8 @@ impl DatabaseEvents {
         self.log.note(format_args!("dead nodes and stale primaries rejoin as followers"));
         let epoch = self.cluster.lock().epoch;
         for node in 0..NODES {
-            let of = self.cluster.lock().nodes[node];
-            if !of.up || of.epoch < epoch {
+            let database = self.cluster.lock().nodes[node];
+            if !database.up || database.epoch < epoch {
                 self.demote(node);
             }
         }

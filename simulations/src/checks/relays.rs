@@ -88,7 +88,11 @@ impl FlowCheck {
         let other = flow.route.target;
         let pair = (one.min(other), one.max(other));
         let still = self.absent.get(&pair).map(|since| (at.saturating_duration_since(*since), at));
-        let before = self.absences.iter().filter(|(of, ..)| *of == pair).map(|(_, lasted, end)| (*lasted, *end));
+        let before = self
+            .absences
+            .iter()
+            .filter(|(absent_pair, ..)| *absent_pair == pair)
+            .map(|(_, lasted, end)| (*lasted, *end));
         before.chain(still).any(|(lasted, end)| lasted >= ABSENT_MIN && end + ADMISSION_WINDOW >= at)
     }
 
@@ -147,9 +151,9 @@ impl Check for CircuitCheck {
         for host in &world.hosts {
             let Some(node) = &host.node else { continue };
             let socket = &node.relays().socket;
-            let mut of_pair: BTreeMap<_, usize> = BTreeMap::new();
+            let mut circuits_per_peer: BTreeMap<_, usize> = BTreeMap::new();
             for key in socket.circuits() {
-                let count = of_pair.entry(key.peer).or_default();
+                let count = circuits_per_peer.entry(key.peer).or_default();
                 *count += 1;
                 if *count > CIRCUITS_TAKEN_MAX {
                     findings.add(CIRCUITS, format!("{} has more circuits to {} than allowed", host.name, key.peer));

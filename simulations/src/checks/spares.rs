@@ -75,7 +75,7 @@ impl SpareCheck {
     fn judge(&self, world: &World, kind: Kind, spares: &[(NodeId, SparesView)]) -> Result<(), String> {
         let runs: Vec<NodeId> = running(world, kind).into_iter().map(|(node, _)| node).collect();
         let (stand_ins, idle): (Vec<_>, Vec<_>) = spares.iter().partition(|(node, _)| runs.contains(node));
-        let lost = self.lost.iter().filter(|(of, _)| *of == kind).count();
+        let lost = self.lost.iter().filter(|(lost_kind, _)| *lost_kind == kind).count();
         if stand_ins.len() > lost {
             return Err(format!("{} spares stand in for {lost} lost nodes", stand_ins.len()));
         }

@@ -103,8 +103,8 @@ impl BackupStore for SimDataHost {
             let contents = Contents { roots: files.sizes(&data.roots), ..Contents::default() };
             let cluster = repository.cluster.clone();
             let backup = SimBackup { taken, host, files, images, is_spoiled, is_incomplete: false, run, cluster };
-            let made = truth.storage.add(&repository, backup)?;
-            Ok(MadeBackup { contents: Some(Box::new(contents)), ..made })
+            let stored = truth.storage.add(&repository, backup)?;
+            Ok(MadeBackup { contents: Some(Box::new(contents)), ..stored })
         })
     }
 

@@ -218,10 +218,10 @@ impl File for SimFile {
         let written = self.write(|disk| {
             // What fits is written, and then the call fails.
             let fits = disk.fitting(self.id, offset, bytes.len());
-            let had_room = disk.free() > 0;
+            let had_space = disk.free() > 0;
             disk.modify(self.id).content.write(offset, &bytes[..fits]);
             // Single-page files are exempt, because every host must be able to write its record.
-            has_filled = had_room && disk.free() == 0 && disk.inode(self.id).body.content.size > PAGE;
+            has_filled = had_space && disk.free() == 0 && disk.inode(self.id).body.content.size > PAGE;
             if fits < bytes.len() { Err(ErrorKind::StorageFull.into()) } else { Ok(()) }
         });
         if has_filled {

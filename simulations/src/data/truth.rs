@@ -255,7 +255,7 @@ impl Truth {
             self.find("data-owner", format!("the program starts on {host:?} while it runs on {other:?}"));
         }
         let files = self.image(host);
-        let ordered = self.restoring.take_if(|(restored, _)| *restored == host).map(|(_, moment)| moment);
+        let ordered = self.restoring.take_if(|(restored, _)| *restored == host).map(|(_, restore_image)| restore_image);
         let mut loss = None;
         if let Some((before, left)) = self.last.replace((host, Vec::new())) {
             if left.contains(&files) || ordered.as_ref() == Some(&files) {
@@ -264,10 +264,10 @@ impl Truth {
                 loss = Some(left.last().map(|last| files.difference(last)).unwrap_or_default());
             }
         }
-        if let Some(moment) = ordered
+        if let Some(restore_image) = ordered
             && loss.is_some()
         {
-            let difference = files.difference(&moment);
+            let difference = files.difference(&restore_image);
             self.find(
                 "data-restore",
                 format!(

@@ -287,12 +287,12 @@ impl World {
         let Some(since) = self.machines[machine].paused_since.take() else { return };
         let now = self.now;
         let paused = self.now - since;
-        let of = &mut self.machines[machine];
-        of.woke = now;
+        let state = &mut self.machines[machine];
+        state.woke = now;
         if self.plan.defect == Some(Defect::ClockSleeps) {
-            of.clock.adjust(now, 0, paused);
+            state.clock.adjust(now, 0, paused);
         }
-        for work in std::mem::take(&mut of.backlog) {
+        for work in std::mem::take(&mut state.backlog) {
             self.plan_on(machine, 0, work);
         }
     }
@@ -367,10 +367,10 @@ impl World {
         });
     }
 
-    /// Counts the running voters in `of` that satisfy `is`.
-    fn count_voters(&self, of: &BTreeSet<VoterId>, is: impl Fn(&VoterProcess, &Voter) -> bool) -> usize {
-        let of = self.voters.iter().filter(|voter| of.contains(&voter.id));
-        of.filter(|voter| voter.running.as_ref().is_some_and(|running| is(voter, running))).count()
+    /// Counts the running voters in `voter_ids` that satisfy `is`.
+    fn count_voters(&self, voter_ids: &BTreeSet<VoterId>, is: impl Fn(&VoterProcess, &Voter) -> bool) -> usize {
+        let members = self.voters.iter().filter(|voter| voter_ids.contains(&voter.id));
+        members.filter(|voter| voter.running.as_ref().is_some_and(|running| is(voter, running))).count()
     }
 
     /// Adds or removes one voter, once the last change is safe.

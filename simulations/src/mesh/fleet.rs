@@ -111,10 +111,10 @@ impl Fleet {
 
     /// Returns every pair of a route and a server that is currently served to clients.
     fn served(&self) -> BTreeSet<(Name, Name)> {
-        let of_route = |(route, servers): (Name, Vec<RouteServer>)| {
+        let route_servers = |(route, servers): (Name, Vec<RouteServer>)| {
             servers.into_iter().map(move |server| (route.clone(), server.name))
         };
-        routes(&self.state.health).into_iter().flat_map(of_route).collect()
+        routes(&self.state.health).into_iter().flat_map(route_servers).collect()
     }
 }
 

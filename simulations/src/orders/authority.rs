@@ -117,8 +117,9 @@ impl State {
         let addresses = self.dns.get(host).ok_or_else(|| refused("dns", 400))?;
         let asked = addresses[self.rng.random_range(0..addresses.len())].as_ref();
         let node = asked.filter(|(network, _)| network.is_current()).and_then(|(_, node)| node.upgrade());
-        let answer = node.ok_or_else(|| refused("connection", 400))?.answer(host, &format!("{CHALLENGE_PATH}{token}"));
-        if answer != Some(format!("{token}.{thumbprint}")) {
+        let response =
+            node.ok_or_else(|| refused("connection", 400))?.answer(host, &format!("{CHALLENGE_PATH}{token}"));
+        if response != Some(format!("{token}.{thumbprint}")) {
             return Err(refused("unauthorized", 403));
         }
         self.proofs.insert((thumbprint.clone(), host.to_owned()));
@@ -271,12 +272,12 @@ impl SimOrder {
 
     async fn send(&mut self, request: Request) -> Result<(), Setback> {
         self.sleep(LATENCY).await;
-        let Some(answer) = self.arrive(request) else {
+        let Some(response) = self.arrive(request) else {
             self.sleep(REQUEST_TIMEOUT).await;
             return Err(Setback::authority("the authority was not reached: no answer"));
         };
         self.sleep(LATENCY).await;
-        answer
+        response
     }
 
     /// Processes a request at the CA. Returns `None` if the response is lost.
@@ -294,9 +295,9 @@ impl SimOrder {
         if state.has(AuthorityFault::BadNonces) && state.rng.random_ratio(1, 2) {
             return Some(Err(refused("badNonce", 400)));
         }
-        let answer = request(&mut state, known);
+        let response = request(&mut state, known);
         let is_lost = state.has(AuthorityFault::LostAnswers) && state.rng.random_ratio(1, 3);
-        (!is_lost).then_some(answer)
+        (!is_lost).then_some(response)
     }
 }
 

@@ -114,8 +114,8 @@ pub(super) async fn answer(
             Some(Defect::Hang) => pending().await,
         };
         let last = || format!("HTTP/1.1 {status}\r\nContent-Length: {}\r\nConnection: close\r\n\r\n{body}", body.len());
-        let answer = visit.map_or_else(last, |visit| visit.answer(status));
-        let mut unsent = answer.as_bytes();
+        let response = visit.map_or_else(last, |visit| visit.answer(status));
+        let mut unsent = response.as_bytes();
         while !unsent.is_empty() {
             let Ok(sent @ 1..) = poll_fn(|waker| tcp.write.poll_write(waker, &[IoSlice::new(unsent)])).await else {
                 return;

@@ -66,11 +66,11 @@ impl SimRequest {
         format!("HTTP/1.1 {status}\r\nvisit: {}\r\ncontent-length: 0\r\n\r\n", self.number)
     }
 
-    /// Returns the status, if `answer` is the response to this visit.
-    pub(crate) fn status(self, answer: &[u8]) -> Option<u16> {
-        let answer = str::from_utf8(answer).ok()?;
-        let is_own = answer.contains(&format!("\r\nvisit: {}\r\n", self.number));
-        answer.split(' ').nth(1).filter(|_| is_own)?.parse().ok()
+    /// Returns the status, if `response` belongs to this visit.
+    pub(crate) fn status(self, response: &[u8]) -> Option<u16> {
+        let response = str::from_utf8(response).ok()?;
+        let is_own = response.contains(&format!("\r\nvisit: {}\r\n", self.number));
+        response.split(' ').nth(1).filter(|_| is_own)?.parse().ok()
     }
 }
 

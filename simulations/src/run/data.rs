@@ -241,6 +241,6 @@ impl Simulation {
 
 fn is_reported_rolled_back(world: &World, ownership: &Ownership) -> bool {
     let reports = owners::archivist_reports(world);
-    let mut of_receivers = ownership.receivers().filter_map(|node| reports.get(&world.index_of(node)?));
-    of_receivers.any(|report| report.set_back_since == Some(ownership.since))
+    let mut receiver_reports = ownership.receivers().filter_map(|node| reports.get(&world.index_of(node)?));
+    receiver_reports.any(|report| report.set_back_since == Some(ownership.since))
 }

@@ -215,8 +215,8 @@ fn balancer_that_fails_to_start_is_not_reported_as_unconfigured() {
         let ages = ProblemAges::default();
         let balancer_problems = || -> Vec<String> {
             let problems = postroad_actors::status::status(node.components(), None, &[], &ages).problems;
-            let of_balancers = problems.into_iter().filter(|problem| problem.code.starts_with("BALANCER_"));
-            of_balancers.map(|problem| format!("{}: {}", problem.code, problem.message)).collect()
+            let balancer_problems = problems.into_iter().filter(|problem| problem.code.starts_with("BALANCER_"));
+            balancer_problems.map(|problem| format!("{}: {}", problem.code, problem.message)).collect()
         };
 
         // No balancer can start without the supervisor of the balancers.

@@ -62,8 +62,9 @@ fn leadership_moves_to_the_third_node_and_the_pair_is_named() {
             let pair = format!("control ams and {}", world.hosts[follower].name);
             for (index, seen) in seen.iter().enumerate() {
                 let status = status_of(&world, index, seen);
-                let of_fleet = status.problems.iter().filter(|problem| !problem.local);
-                let found: Vec<_> = of_fleet.map(|problem| (problem.code.as_str(), problem.subject.as_str())).collect();
+                let fleet_problems = status.problems.iter().filter(|problem| !problem.local);
+                let found: Vec<_> =
+                    fleet_problems.map(|problem| (problem.code.as_str(), problem.subject.as_str())).collect();
                 assert_eq!(found, [("CONTROL_PATH_BROKEN", pair.as_str())]);
                 assert_eq!(status.can_lose.controls, Some(0));
                 node(&world, index).service().unwrap().propose(Action::PolicyLeaseRenew, None).await.unwrap();

@@ -22,12 +22,12 @@ const BACK: u16 = NEAR_PORT + 10;
 
 /// The sorted relays of the pair's circuits. Empty while the two ends disagree about which circuits exist.
 fn circuit_relays(fleet: &Fleet) -> Vec<NodeId> {
-    let of = |node: usize| -> BTreeMap<u64, Option<NodeId>> {
+    let relays_by_circuit = |node: usize| -> BTreeMap<u64, Option<NodeId>> {
         let established = fleet.circuits(node).into_iter().filter(|circuit| circuit.connected);
         established.map(|circuit| (circuit.circuit, circuit.relay)).collect()
     };
-    let web = of(fleet.web);
-    let db = of(fleet.db);
+    let web = relays_by_circuit(fleet.web);
+    let db = relays_by_circuit(fleet.db);
     if !web.keys().eq(db.keys()) {
         return Vec::new();
     }

@@ -136,11 +136,11 @@ fn new_key_needs_authority_signature_and_is_valid_until_relay_learns_of_removal(
         run(move || async move {
             let mut fleet = Fleet::new(391, PathCondition::default(), 1).await;
             let [stolen, lost] = promote_unseen(&mut fleet, &[FRA], see_joins).await;
-            let [of_stolen, of_lost] = [stolen, lost].map(|control| signed_by(&fleet, control));
+            let [stolen_grant, lost_grant] = [stolen, lost].map(|control| signed_by(&fleet, control));
             let untrusted = Some(code::GRANT_UNTRUSTED);
-            assert_eq!(refusal(&fleet, &of_stolen).await, None);
-            for key_signature in [Vec::new(), of_lost.key_signature.clone()] {
-                assert_eq!(refusal(&fleet, &SignedGrant { key_signature, ..of_stolen.clone() }).await, untrusted);
+            assert_eq!(refusal(&fleet, &stolen_grant).await, None);
+            for key_signature in [Vec::new(), lost_grant.key_signature.clone()] {
+                assert_eq!(refusal(&fleet, &SignedGrant { key_signature, ..stolen_grant.clone() }).await, untrusted);
             }
 
             // The relay learns of this only from the other nodes.
@@ -150,7 +150,7 @@ fn new_key_needs_authority_signature_and_is_valid_until_relay_learns_of_removal(
             let is_revoked = || fleet.node(FRA).context().credentials.trust.current().revoked_nodes.contains(&node);
             until_slowly("the removal is forwarded", seconds(90), is_revoked).await;
             assert_eq!(signers(&fleet, FRA), [fleet.id(AMS)]);
-            assert_eq!((refusal(&fleet, &of_stolen).await, refusal(&fleet, &of_lost).await), (untrusted, None));
+            assert_eq!((refusal(&fleet, &stolen_grant).await, refusal(&fleet, &lost_grant).await), (untrusted, None));
 
             // In an earlier release, `control recover` left a lost node as a member that may not sign but is not
             // revoked.
@@ -161,7 +161,7 @@ fn new_key_needs_authority_signature_and_is_valid_until_relay_learns_of_removal(
             fleet.cut_both(FRA, AMS, false);
             let is_known = || fleet.node(FRA).relays().relay(node).is_some_and(|view| !view.awaits_promotion);
             until_slowly("the relay has a new policy", seconds(90), is_known).await;
-            assert_eq!(refusal(&fleet, &of_lost).await, untrusted);
+            assert_eq!(refusal(&fleet, &lost_grant).await, untrusted);
         });
     }
 }

@@ -96,8 +96,8 @@ pub(crate) fn circuit(fleet: &Fleet, node: usize) -> Circuit {
 }
 
 fn forged(fleet: &Fleet, node: usize) -> u64 {
-    let of = circuit(fleet, node);
-    let key = CircuitKey { peer: of.peer, circuit: CircuitId(of.circuit) };
+    let line = circuit(fleet, node);
+    let key = CircuitKey { peer: line.peer, circuit: CircuitId(line.circuit) };
     fleet.node(node).relays().socket.status(key).expect("the circuit exists").counters.forged
 }
 
@@ -320,12 +320,12 @@ fn spoofed_move_is_ignored() {
         let carrying = fleet.current_relay();
         let evil = fleet.relays.iter().copied().find(|relay| *relay != carrying).expect("there are three relays");
         // Packets that the malicious relay forwards to `db` claim that the newest path is through that relay.
-        let of = host(&fleet, evil);
+        let evil_host = host(&fleet, evil);
         let to = host(&fleet, fleet.db);
         let claimed = Arc::new(AtomicU64::new(0));
         let claims = Arc::clone(&claimed);
         fleet.world.fabric.tamper(Some(Box::new(move |mut datagram| {
-            if is_of(datagram.from, of)
+            if is_of(datagram.from, evil_host)
                 && is_of(datagram.to, to)
                 && let Some(head) = header(&datagram.bytes)
             {
@@ -361,8 +361,8 @@ fn replayed_packet_does_not_redirect_channels_to_attacker() {
         let draws = Arc::clone(&drawn);
         fleet.world.fabric.tamper(Some(Box::new(move |datagram| {
             if datagram.to == stranger {
-                let of_channel = header(&datagram.bytes).is_some();
-                let counter = if of_channel { &hits } else { &draws };
+                let is_channel_packet = header(&datagram.bytes).is_some();
+                let counter = if is_channel_packet { &hits } else { &draws };
                 counter.fetch_add(1, Ordering::Relaxed);
             }
             if is_of(datagram.from, web) && is_of(datagram.to, relay) {

@@ -68,12 +68,12 @@ async fn pool(seed: u64, relays: usize) -> Fleet {
 
 /// The hosts of the proven channels of each circuit between `web` and `db`, at both ends.
 fn channels(fleet: &Fleet) -> Vec<BTreeSet<usize>> {
-    let of_node = |node: usize| {
+    let connected_circuits = |node: usize| {
         let socket = &fleet.node(node).relays().socket;
         let circuits = socket.circuits().into_iter().filter_map(|key| socket.status(key).ok());
         circuits.filter(|circuit| circuit.connected).collect::<Vec<_>>()
     };
-    let circuits = [fleet.web, fleet.db].into_iter().flat_map(of_node);
+    let circuits = [fleet.web, fleet.db].into_iter().flat_map(connected_circuits);
     let hosts = circuits.map(|circuit| {
         let proven = circuit.channels.iter().filter(|channel| channel.candidate);
         proven.filter_map(|channel| fleet.world.index_of(channel.relay)).collect()
@@ -300,12 +300,12 @@ fn connection_right_after_start_opens_no_extra_circuit() {
 /// The relays that each pair of these nodes has assigned.
 fn assigned(fleet: &Fleet, nodes: &[usize]) -> BTreeMap<(usize, usize), BTreeSet<NodeId>> {
     let pairs = nodes.iter().flat_map(|one| nodes.iter().map(move |other| (*one, *other)));
-    let of_pair = |(one, other): (usize, usize)| {
+    let pair_relays = |(one, other): (usize, usize)| {
         let node = fleet.node(one);
         let ratings = node.relays().circuits.pairs.ratings(node.context().now(), fleet.id(other)).into_iter();
         ((one, other), ratings.filter(|rating| rating.role <= RelayRole::Backup).map(|rating| rating.relay).collect())
     };
-    pairs.filter(|(one, other)| one < other).map(of_pair).collect()
+    pairs.filter(|(one, other)| one < other).map(pair_relays).collect()
 }
 
 #[test]

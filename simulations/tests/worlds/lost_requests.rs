@@ -164,9 +164,9 @@ async fn lose_host_during(method: &str, is_reused: bool) -> (Result<usize, Failu
 fn get_is_retried_on_another_replica_after_host_loss() {
     for is_reused in [false, true] {
         run(move || async move {
-            let (answer, hosts) = lose_host_during("GET", is_reused).await;
-            assert!(hosts == [WEB, DB] || hosts == [DB, WEB], "reused: {is_reused}: {hosts:?} {answer:?}");
-            assert_eq!(answer.unwrap(), hosts[1]);
+            let (response, hosts) = lose_host_during("GET", is_reused).await;
+            assert!(hosts == [WEB, DB] || hosts == [DB, WEB], "reused: {is_reused}: {hosts:?} {response:?}");
+            assert_eq!(response.unwrap(), hosts[1]);
         });
     }
 }
@@ -175,8 +175,8 @@ fn get_is_retried_on_another_replica_after_host_loss() {
 fn post_fails_without_retry_after_host_loss() {
     for is_reused in [false, true] {
         run(move || async move {
-            let (answer, hosts) = lose_host_during("POST", is_reused).await;
-            assert!(matches!(answer, Err(Failure::Failed(_))), "reused: {is_reused}: {answer:?}");
+            let (response, hosts) = lose_host_during("POST", is_reused).await;
+            assert!(matches!(response, Err(Failure::Failed(_))), "reused: {is_reused}: {response:?}");
             assert_eq!(hosts.len(), 1, "reused: {is_reused}: {hosts:?}");
         });
     }

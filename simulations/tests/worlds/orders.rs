@@ -76,7 +76,7 @@ impl Fleet {
 
     fn holds(&self, name: &str, count: usize) -> bool {
         let issued = self.site.authority.issued(name);
-        let mut held = self.site.held.iter().filter(|((of, _), _)| *of == name);
+        let mut held = self.site.held.iter().filter(|((held_name, _), _)| *held_name == name);
         issued.len() >= count && held.all(|(_, held)| held.map(|held| held.starts) == issued.last().copied())
     }
 

@@ -76,9 +76,9 @@ fn a_running_relay_keeps_its_identity_until_the_cluster_accepts_the_new_one() {
         let mut flow = fleet.open().await;
         let key = |fleet: &Fleet| fleet.node(fra).context().stored_identity().key().public();
         let old = key(&fleet);
-        let of_par = fleet.world.reenrolment(fleet.id(par), None).await.unwrap();
-        let renamed = Invitation { name: fleet.world.hosts[fra].name.clone(), ..twice(&of_par) };
-        for refused in [of_par, renamed] {
+        let par_invitation = fleet.world.reenrolment(fleet.id(par), None).await.unwrap();
+        let renamed = Invitation { name: fleet.world.hosts[fra].name.clone(), ..twice(&par_invitation) };
+        for refused in [par_invitation, renamed] {
             assert_eq!(fleet.world.reenrol(fra, refused).await.unwrap_err().code(), "TOKEN_OTHER_NAME");
         }
         let elsewhere = fleet.world.reenrolment(fleet.id(fra), Some("par")).await.unwrap();

@@ -308,8 +308,8 @@ fn stale_relay_is_not_used_for_revoked_routes() {
         assert!(case.ends(flow).await < seconds(1));
         let stale = |case: &Revoked| {
             let fleet = &case.fleet;
-            let of = |node: usize, relay: &usize| fleet.node(node).relays().is_stale(fleet.id(*relay), case.link);
-            [fleet.web, fleet.db].map(|node| fleet.relays.iter().filter(|relay| of(node, relay)).count())
+            let is_stale = |node: usize, relay: &usize| fleet.node(node).relays().is_stale(fleet.id(*relay), case.link);
+            [fleet.web, fleet.db].map(|node| fleet.relays.iter().filter(|relay| is_stale(node, relay)).count())
         };
         tokio::time::sleep(seconds(88)).await;
         assert_eq!(stale(&case), [0, 0]);

@@ -369,7 +369,7 @@ impl Flow {
 fn content(seed: u64, offset: usize, length: usize) -> Vec<u8> {
     let mut state = seed.wrapping_mul(0x9e37_79b9_7f4a_7c15) | 1;
     let pattern = PATTERNS.with_borrow_mut(|patterns| {
-        let made = patterns.entry(seed).or_insert_with(|| {
+        let cached = patterns.entry(seed).or_insert_with(|| {
             let next = || {
                 state ^= state << 13;
                 state ^= state >> 7;
@@ -380,7 +380,7 @@ fn content(seed: u64, offset: usize, length: usize) -> Vec<u8> {
             // Extend the pattern, so that a chunk at any offset in the period is a contiguous slice.
             Arc::new([&once[..], &once[..CHUNK]].concat())
         });
-        Arc::clone(made)
+        Arc::clone(cached)
     });
     pattern[offset % PERIOD..][..length.min(CHUNK)].to_vec()
 }
@@ -432,8 +432,8 @@ pub(crate) async fn receive(read: &mut dyn TcpRead, seed: u64, offset: usize, le
     let mut buffer = vec![0; CHUNK];
     let mut got = 0;
     while got < length {
-        let room = (length - got).min(CHUNK);
-        match read_some(read, &mut buffer[..room]).await {
+        let chunk_length = (length - got).min(CHUNK);
+        match read_some(read, &mut buffer[..chunk_length]).await {
             Ok(0) => return Err(format!("ended after {got} of {length} bytes")),
             Ok(more) => {
                 if buffer[..more] != content(seed, offset + got, more)[..] {

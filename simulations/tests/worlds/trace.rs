@@ -37,9 +37,9 @@ impl Fleet {
     }
 
     fn has(&self, trace: TraceId, node: &str, place: &str, kind: &str) -> bool {
-        self.steps(trace)
-            .iter()
-            .any(|(of, at, what, _)| (of.as_str(), at.as_str(), what.as_str()) == (node, place, kind))
+        self.steps(trace).iter().any(|(step_node, step_place, what, _)| {
+            (step_node.as_str(), step_place.as_str(), what.as_str()) == (node, place, kind)
+        })
     }
 }
 

@@ -357,8 +357,8 @@ pub(crate) fn answer(world: &World, index: usize) -> tokio::task::JoinHandle<()>
 pub(crate) async fn connect(world: &World, from: usize) -> Option<(TcpStream, usize)> {
     let host = &world.hosts[from];
     let mut tcp = host.applications.tcp_connect(SocketAddr::new(host.host.ip(), INGRESS)).await.ok()?;
-    let answer = next_byte(&mut tcp).await?;
-    Some((tcp, answer.into()))
+    let response = next_byte(&mut tcp).await?;
+    Some((tcp, response.into()))
 }
 
 pub(crate) async fn next_byte(tcp: &mut TcpStream) -> Option<u8> {

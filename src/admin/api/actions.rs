@@ -43,9 +43,9 @@ impl ApiState {
     pub(super) async fn audit(&self, call: &ApiRequest) -> ApiResult {
         if self.consensus().is_err()
             && !call.forwarded
-            && let Some(answer) = self.forward_to_control("/api/console/audit").await
+            && let Some(response) = self.forward_to_control("/api/console/audit").await
         {
-            return answer;
+            return response;
         }
         let state = self.consensus()?.state();
         let name = |id: NodeId| match state.nodes.get(&id) {

@@ -19,12 +19,12 @@ pub(super) async fn page<F: Future<Output = Result<RemoteResponse, Refusal>>>(
     get: impl Fn(String) -> F,
 ) -> Result<Result<Output, Failure>, Refusal> {
     let parse = |(status, body): RemoteResponse| exchange::parse(status, &body);
-    let mut answer = parse(get(address.to_owned()).await?);
-    if let Some(old) = answer.as_ref().err().and_then(|failure| old_address("GET", address, failure)) {
-        answer = parse(get(old).await?);
+    let mut response = parse(get(address.to_owned()).await?);
+    if let Some(old) = response.as_ref().err().and_then(|failure| old_address("GET", address, failure)) {
+        response = parse(get(old).await?);
     }
-    if let Ok(output) = &mut answer {
+    if let Ok(output) = &mut response {
         add_new_names(address, &mut output.data);
     }
-    Ok(answer)
+    Ok(response)
 }

@@ -131,11 +131,12 @@ mod tests {
 
     #[test]
     fn wait_parameter_is_capped() {
-        let of = |query: &str| wait(&ApiRequest::new("GET", &format!("/api/health/routes{query}"), Vec::new()));
+        let wait_for_query =
+            |query: &str| wait(&ApiRequest::new("GET", &format!("/api/health/routes{query}"), Vec::new()));
         for (query, seconds) in [("", 0), ("?wait=", 0), ("?wait=7", 7), ("?wait=9999", 30)] {
-            assert_eq!(of(query).unwrap(), Duration::from_secs(seconds), "{query}");
+            assert_eq!(wait_for_query(query).unwrap(), Duration::from_secs(seconds), "{query}");
         }
-        assert_eq!(of("?wait=long").unwrap_err().code, "USAGE");
+        assert_eq!(wait_for_query("?wait=long").unwrap_err().code, "USAGE");
     }
 
     #[tokio::test(start_paused = true)]

@@ -237,8 +237,8 @@ impl ApiState {
     async fn page_of(&self, node: NodeId, name: &str, address: &str) -> ApiResult {
         let now = self.context().now();
         match self.get_page(node, address).await {
-            Ok(answer) => {
-                let output = answer?;
+            Ok(response) => {
+                let output = response?;
                 // Paging through a workload's output would fill the cache with large pages that are only read once.
                 if !["before=", "after=", "search="].iter().any(|key| address.contains(key)) {
                     self.cache.cache_page(address, now, &output.data);
@@ -365,8 +365,8 @@ impl ApiState {
     /// nodes.
     pub(super) async fn forward_to_control(&self, address: &str) -> Option<ApiResult> {
         for control in self.control().connections().into_keys() {
-            if let Ok(answer) = self.get_page(control, address).await {
-                return Some(answer);
+            if let Ok(response) = self.get_page(control, address).await {
+                return Some(response);
             }
         }
         None
@@ -378,8 +378,9 @@ impl ApiState {
         for control in self.control().connections().into_keys() {
             let get = |path| remote::call_from_node(self.control(), control, path);
             match compat::page("/api/console/overview", get).await {
-                Ok(answer) => {
-                    if let Some(overview) = answer.ok().and_then(|output| compat::tolerant::known(&output.data).ok()) {
+                Ok(response) => {
+                    if let Some(overview) = response.ok().and_then(|output| compat::tolerant::known(&output.data).ok())
+                    {
                         return Ok(overview);
                     }
                 }

@@ -58,9 +58,9 @@ impl ApiState {
         }
         if call.filters().get("ingress") == "asked" {
             let alive: Vec<_> = hosts.iter().map(|host| self.ingress_of(host.id, facts.hears(host.id))).collect();
-            let answers: Vec<_> = stream::iter(alive).buffered(CONCURRENT_NODES_MAX).collect().await;
-            for (host, answer) in hosts.iter_mut().zip(answers) {
-                host.ingress = answer;
+            let responses: Vec<_> = stream::iter(alive).buffered(CONCURRENT_NODES_MAX).collect().await;
+            for (host, response) in hosts.iter_mut().zip(responses) {
+                host.ingress = response;
             }
         }
         // A deploy key may read this page, but cannot add workloads, so it does not need the last owner.

@@ -112,7 +112,7 @@ impl ApiState {
             Err(failure) if failure.code == code::NODE_SILENT.as_str() => {
                 Ok(endpoint::JOB_BEGIN.answer(&Job { id, is_done: false, result: Value::Null }))
             }
-            answer => answer,
+            result => result,
         }
     }
 

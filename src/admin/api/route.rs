@@ -95,8 +95,8 @@ async fn dispatch(core: &ApiState, route: Option<&Route>, call: &ApiRequest) -> 
 }
 
 /// Replaces node IDs with names in an error or in warnings. Words that appear in the request are left unchanged.
-fn name_nodes(core: &ApiState, call: &ApiRequest, answer: &mut ApiResult) {
-    let texts = match answer {
+fn name_nodes(core: &ApiState, call: &ApiRequest, response: &mut ApiResult) {
+    let texts = match response {
         Ok(output) => output.warnings.as_mut_slice(),
         // The IDs of a database balancer's nodes are chosen by the user.
         Err(failure) if failure.code.starts_with("BALANCER_") => return,

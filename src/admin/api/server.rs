@@ -417,11 +417,11 @@ impl ApiServer {
         }
     }
 
-    async fn stop_accepting(&mut self, patience: Duration) {
+    async fn stop_accepting(&mut self, grace: Duration) {
         socket::remove(&self.state.socket);
         let Some(AcceptTask { end, mut server }) = self.accepting.take() else { return };
         let _ = end.send(());
-        if timeout(patience, &mut server).await.is_err() {
+        if timeout(grace, &mut server).await.is_err() {
             server.abort();
         }
     }

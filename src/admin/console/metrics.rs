@@ -49,7 +49,7 @@ pub fn text(
     stats: &NodeStats,
     rows: &[ActorRow],
     known: &Servers<'_>,
-    of_workloads: &Workloads,
+    workload_metrics: &Workloads,
     totals: &mut Totals,
 ) -> String {
     totals.add(rows, &stats.circuits);
@@ -81,9 +81,9 @@ pub fn text(
     relay(&mut text, stats);
     watch(&mut text, stats);
     servers(&mut text, known);
-    replicas(&mut text, &of_workloads.replicas);
-    requests(&mut text, &of_workloads.requests);
-    certificates(&mut text, &of_workloads.certificates);
+    replicas(&mut text, &workload_metrics.replicas);
+    requests(&mut text, &workload_metrics.requests);
+    certificates(&mut text, &workload_metrics.certificates);
     actors(&mut text, rows, &totals.behaviors);
     text.0
 }
@@ -357,11 +357,11 @@ mod tests {
         for line in figures {
             let (name, value) = line.rsplit_once(' ').unwrap();
             let name = name.split('{').next().unwrap();
-            let of_histogram = || {
+            let is_histogram_part = || {
                 let part = ["_bucket", "_sum", "_count"].iter().find_map(|part| name.strip_suffix(part));
                 part.is_some_and(|family| text.contains(&format!("# TYPE {family} histogram\n")))
             };
-            assert!(families.contains(name) || of_histogram(), "{line}");
+            assert!(families.contains(name) || is_histogram_part(), "{line}");
             assert!(value.parse::<f64>().is_ok(), "{line}");
         }
         assert!(families.len() > 15, "{families:?}");

@@ -70,10 +70,10 @@ pub fn run(client: Client, node: Option<String>) -> Result<(), Failure> {
     let mut terminal = ManuallyDrop::new(terminal);
     let mut screen = Screen::new(node);
     let wanted = Arc::new(Mutex::new(screen.address()));
-    let (answers, answered) = channel();
+    let (response_sender, responses) = channel();
     let (nudge, nudged) = channel();
     let asked = Arc::clone(&wanted);
-    thread::spawn(move || poll_page(&client, &asked, &answers, &nudged));
+    thread::spawn(move || poll_page(&client, &asked, &response_sender, &nudged));
     // Unprocessed keys wait in the terminal's own buffer.
     let (events, typed) = sync_channel(0);
     thread::spawn(move || read_events(&events));
@@ -86,8 +86,8 @@ pub fn run(client: Client, node: Option<String>) -> Result<(), Failure> {
         {
             return Ok(());
         }
-        for answer in answered.try_iter() {
-            screen.take(answer);
+        for response in responses.try_iter() {
+            screen.take(response);
         }
         let address = screen.address();
         let mut wanted = wanted.lock().unwrap_or_else(PoisonError::into_inner);
@@ -107,13 +107,13 @@ fn read_events(events: &SyncSender<io::Result<Event>>) {
 }
 
 /// Polls the open page until the console exits. Polls immediately when another page is opened.
-fn poll_page(client: &Client, wanted: &Mutex<String>, answers: &Sender<PageResponse>, nudged: &Receiver<()>) {
+fn poll_page(client: &Client, wanted: &Mutex<String>, response_sender: &Sender<PageResponse>, nudged: &Receiver<()>) {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     let Ok(runtime) = runtime else { return };
     loop {
         let address = wanted.lock().unwrap_or_else(PoisonError::into_inner).clone();
         let result = runtime.block_on(client.request(Method::GET, &address, None));
-        if answers.send(PageResponse { address, result }).is_err() {
+        if response_sender.send(PageResponse { address, result }).is_err() {
             return;
         }
         match nudged.recv_timeout(POLL_INTERVAL) {

@@ -111,10 +111,12 @@ impl Findings<'_> {
         }
     }
 
-    fn report(&self, of: &Definition<'_>) -> Option<&AddressReport> {
-        let url = of.address.url();
-        let reports = self.answers.report(of.node)?.addresses.as_ref()?;
-        reports.iter().find(|report| report.address == url && report.name == of.name && report.is_link == of.is_link)
+    fn report(&self, definition: &Definition<'_>) -> Option<&AddressReport> {
+        let url = definition.address.url();
+        let reports = self.answers.report(definition.node)?.addresses.as_ref()?;
+        reports.iter().find(|report| {
+            report.address == url && report.name == definition.name && report.is_link == definition.is_link
+        })
     }
 
     /// Builds the row for an address that is moving from a link to a workload. It shows whichever of the two currently
@@ -130,32 +132,33 @@ impl Findings<'_> {
         row
     }
 
-    fn row(&self, of: &Definition<'_>) -> Address {
-        let node = self.answers.name(of.node);
-        let host = of.address.host.as_deref().unwrap_or("*");
-        let status = self.certificates.into_iter().flatten().find(|status| of.address.is_secure && status.name == host);
+    fn row(&self, definition: &Definition<'_>) -> Address {
+        let node = self.answers.name(definition.node);
+        let host = definition.address.host.as_deref().unwrap_or("*");
+        let status =
+            self.certificates.into_iter().flatten().find(|status| definition.address.is_secure && status.name == host);
         let certificate = status.and_then(|status| status.nodes.iter().find(|shown| shown.node == node));
-        let (state, why) = match (self.answers.gap(of.node), self.answers.report(of.node)) {
-            (None, Some(report)) => report.fault(self.report(of)),
-            (Some(gap), _) if !self.answers.by_node.contains_key(&of.node) => Some((Condition::Pending, gap)),
+        let (state, why) = match (self.answers.gap(definition.node), self.answers.report(definition.node)) {
+            (None, Some(report)) => report.fault(self.report(definition)),
+            (Some(gap), _) if !self.answers.by_node.contains_key(&definition.node) => Some((Condition::Pending, gap)),
             (gap, _) => Some((Condition::Unknown, gap.unwrap_or_default())),
         }
-        .or_else(|| self.certificate_fault(status, certificate).filter(|_| of.address.is_secure))
+        .or_else(|| self.certificate_fault(status, certificate).filter(|_| definition.address.is_secure))
         .unwrap_or((Condition::Ok, String::new()));
         Address {
-            url: of.address.url(),
+            url: definition.address.url(),
             node,
-            kind: if of.is_link { "link" } else { "workload" }.to_owned(),
-            name: of.name.to_owned(),
-            service: if of.address.backend.service.is_empty() {
+            kind: if definition.is_link { "link" } else { "workload" }.to_owned(),
+            name: definition.name.to_owned(),
+            service: if definition.address.backend.service.is_empty() {
                 None
             } else {
-                Some(of.address.backend.service.clone())
+                Some(definition.address.backend.service.clone())
             },
-            port: of.address.backend.port,
+            port: definition.address.backend.port,
             state,
-            redirect: of.address.redirect.as_ref().map(ToString::to_string),
-            hsts: of.address.hsts.map(Hsts::header),
+            redirect: definition.address.redirect.as_ref().map(ToString::to_string),
+            hsts: definition.address.hsts.map(Hsts::header),
             certificate: certificate.cloned(),
             why: cleaned(&why, 2 * REASON_BYTES_MAX),
         }

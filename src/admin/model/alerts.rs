@@ -153,8 +153,8 @@ mod tests {
                 let recent = recent.note(&known);
                 alerts_of_each(known, &recent, &cards, NodeId(1))
             };
-            let of_fleet = alert(code, subject, "it fails", 1, false);
-            assert_eq!(check(vec![of_fleet.clone()]), [(of_fleet, None)]);
+            let fleet_alert = alert(code, subject, "it fails", 1, false);
+            assert_eq!(check(vec![fleet_alert.clone()]), [(fleet_alert, None)]);
             for _ in 0..REMEMBERED_CHECKS {
                 assert_eq!(check(Vec::new()), [], "{code}");
             }
@@ -191,13 +191,13 @@ mod tests {
         assert_eq!((severity_of(&only_follows), own_severity(None, &known)), (Severity::Ok, Severity::Ok));
         let each = alerts_of_each(known.clone(), &known, &cards, NodeId(1));
         let subjects: Vec<_> = each.iter().map(|(problem, node)| (problem.subject.as_str(), node.as_deref())).collect();
-        let of_each = [
+        let node_alerts = [
             ("relay fra", None),
             ("actor node/self", None),
             ("actor node/self on web", Some("web")),
             ("actor node/self on db", Some("db")),
         ];
-        assert_eq!(subjects, of_each, "expected one alert per problem and none for consequences");
+        assert_eq!(subjects, node_alerts, "expected one alert per problem and none for consequences");
         let mut unreachable = cards;
         for card in &mut unreachable {
             card.heard.silence = Some("gone".to_owned());

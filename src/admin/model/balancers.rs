@@ -152,17 +152,17 @@ impl Backend {
 /// Builds the page for a query.
 pub fn balancers(
     definitions: &[(NodeId, Definition<'_>)],
-    answers: &Answers<NodeBalancers>,
+    responses: &Answers<NodeBalancers>,
     query: &Query,
 ) -> Balancers {
     let mut all: Vec<Balancer> =
-        definitions.iter().map(|(node, definition)| balancer(*node, *definition, answers)).collect();
+        definitions.iter().map(|(node, definition)| balancer(*node, *definition, responses)).collect();
     all.stable_sort_by(|a, b| (a.state, a.kind, &a.name, &a.node).cmp(&(b.state, b.kind, &b.name, &b.node)));
     let excerpt = Excerpt::take(&mut all, query, LIMIT, |balancer| balancer.state, Balancer::has_text);
     Balancers { excerpt, balancers: all }
 }
 
-fn balancer(node: NodeId, definition: Definition<'_>, answers: &Answers<NodeBalancers>) -> Balancer {
+fn balancer(node: NodeId, definition: Definition<'_>, responses: &Answers<NodeBalancers>) -> Balancer {
     let (kind, name) = match definition {
         Definition::Database { name, .. } => (Kind::Database, name),
         Definition::Media { .. } => (Kind::Media, "media"),
@@ -171,17 +171,17 @@ fn balancer(node: NodeId, definition: Definition<'_>, answers: &Answers<NodeBala
     let mut row = Balancer {
         kind,
         name: name.to_owned(),
-        node: answers.name(node),
+        node: responses.name(node),
         state: Condition::Unknown,
         listens: Vec::new(),
         writes_to: None,
         reads_to: Vec::new(),
         table: None,
         connections: None,
-        why: answers.gap(node),
+        why: responses.gap(node),
         backends: Vec::new(),
     };
-    let report = answers.report(node);
+    let report = responses.report(node);
     if report.is_some() {
         row.set(Condition::Pending, Some(format!("{} has not started the balancer yet", row.node)));
     }
@@ -339,22 +339,23 @@ impl Balancer {
         self.backends.stable_sort_by_key(|backend| backend.state);
         self.backends.truncate(BACKENDS_MAX);
         self.reads_to.truncate(BACKENDS_MAX);
-        let of_backends = self
+        let backend_texts = self
             .backends
             .iter_mut()
             .flat_map(|backend| [&mut backend.name].into_iter().chain(&mut backend.address).chain(&mut backend.why));
-        for text in of_backends.chain(&mut self.reads_to).chain(&mut self.writes_to).chain(&mut self.why) {
+        for text in backend_texts.chain(&mut self.reads_to).chain(&mut self.writes_to).chain(&mut self.why) {
             *text = cleaned(text, 2 * REASON_BYTES_MAX);
         }
         self
     }
 
     fn has_text(&self, text: &str) -> bool {
-        let of_backends = self.backends.iter().flat_map(|backend| [&backend.name].into_iter().chain(&backend.address));
+        let backend_texts =
+            self.backends.iter().flat_map(|backend| [&backend.name].into_iter().chain(&backend.address));
         let mut words = [&self.name, &self.node]
             .into_iter()
             .chain(self.listens.iter().map(|listener| &listener.address))
-            .chain(of_backends);
+            .chain(backend_texts);
         self.kind.as_str() == text || words.any(|word| word.to_lowercase().contains(text))
     }
 }

@@ -94,9 +94,9 @@ pub struct Rate {
 }
 
 /// Builds the page for a query.
-pub fn links(definitions: &[Definition<'_>], answers: &Answers<LinkReport>, query: &Query) -> Links {
+pub fn links(definitions: &[Definition<'_>], responses: &Answers<LinkReport>, query: &Query) -> Links {
     let assess = |link| {
-        let seen = LinkReports { link, answers };
+        let seen = LinkReports { link, answers: responses };
         let (state, why) = seen.state();
         RankedLink { is_idle: seen.connections().unwrap_or(0) == 0, seen, state, why }
     };
@@ -270,12 +270,12 @@ impl<'a> LinkReports<'a> {
 
     /// Whether the link's name, nodes, addresses or relays contain the text.
     fn has_text(self, text: &str) -> bool {
-        let of_end = |(node, address): &(NodeId, Option<&str>)| {
+        let end_matches = |(node, address): &(NodeId, Option<&str>)| {
             self.answers.names.get(node).is_some_and(|name| name.contains(text))
                 || address.is_some_and(|address| address.to_lowercase().contains(text))
         };
         self.link.name.contains(text)
-            || self.link.consumers.iter().chain([&self.link.target]).any(of_end)
+            || self.link.consumers.iter().chain([&self.link.target]).any(end_matches)
             || self.relays().iter().any(|relay| relay.contains(text))
     }
 }

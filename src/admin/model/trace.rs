@@ -409,8 +409,8 @@ mod tests {
         let honest = NodeTrace { steps: vec![step("ams", "api", "this host", 1_000, 0, 50)], cut: false };
         let parts = vec![("bad".to_owned(), part.clone()), ("ams".to_owned(), honest)];
         let page = trace(TraceId::unsampled(1), WallTime(2_000), parts, Vec::new(), &BTreeMap::new());
-        let of = |node: &str| page.steps.iter().filter(|step| step.node == node).count();
-        assert_eq!((of("bad"), of("ams")), (TRACE_SHOWN_MAX, 1));
+        let steps_on = |node: &str| page.steps.iter().filter(|step| step.node == node).count();
+        assert_eq!((steps_on("bad"), steps_on("ams")), (TRACE_SHOWN_MAX, 1));
         assert_eq!((page.cut.clone(), page.duration_us), (vec!["bad".to_owned()], u64::MAX - 1_000));
         let many = (0..20).map(|node| (format!("n{node}"), part.clone())).collect();
         let page = trace(TraceId::unsampled(1), WallTime(2_000), many, Vec::new(), &BTreeMap::new());

@@ -134,9 +134,9 @@ pub(super) fn list(context: &Context) -> Result<Output, Failure> {
 
 pub(super) fn show(context: &Context, name: &Name) -> Result<Output, Failure> {
     let (BalancerDetails { balancer, here }, mut output) = context.call(endpoint::BALANCER_SHOW.request(name))?;
-    let made =
-        balancer.made.map_or_else(|| "unknown on this node".to_owned(), |made| format::relative_time(made, now()));
-    let mut lines = vec![context.style.heading(&balancer.name), format!("  made   {made}")];
+    let created =
+        balancer.made.map_or_else(|| "unknown on this node".to_owned(), |time| format::relative_time(time, now()));
+    let mut lines = vec![context.style.heading(&balancer.name), format!("  made   {created}")];
     for (label, text) in options::lines(FIELDS, &present(&balancer)) {
         lines.push(format!("  {label:<8} {text}"));
     }

@@ -16,15 +16,15 @@ pub(super) struct Grant<'a> {
 impl Grant<'_> {
     /// Builds the line for `key`, which consists of the key type and the base64 data.
     pub(super) fn line(&self, key: &str) -> String {
-        self.line_after(key, &[])
+        self.line_with_options(key, &[])
     }
 
-    /// Builds a replacement line that keeps the `earlier` options, because dropping `from` would widen access.
-    fn line_after(&self, key: &str, earlier: &[&str]) -> String {
+    /// Builds a replacement line that keeps the existing options, because dropping `from` would widen access.
+    fn line_with_options(&self, key: &str, existing_options: &[&str]) -> String {
         let name = self.name;
         let flags = self.workloads.iter().map(Name::as_str).collect::<Vec<_>>().join(" --workload ");
         let command = format!("command=\"postroad connect --key {name} --workload {flags}\"");
-        let mut options = earlier.to_vec();
+        let mut options = existing_options.to_vec();
         if !options.iter().any(|option| option.eq_ignore_ascii_case("restrict")) {
             options.insert(0, "restrict");
         }
@@ -70,7 +70,7 @@ pub(super) fn replace(content: &[u8], key: &str, mut grant: Option<&Grant<'_>>) 
             replaced.extend_from_slice(bytes);
         } else if let Some(grant) = grant.take() {
             let end = if line.ends_with("\r\n") { "\r\n" } else { "\n" };
-            replaced.extend_from_slice(grant.line_after(key, &options).as_bytes());
+            replaced.extend_from_slice(grant.line_with_options(key, &options).as_bytes());
             replaced.extend_from_slice(end.as_bytes());
         }
     }
@@ -106,7 +106,7 @@ fn deploy_key(line: &str) -> Option<SharedKey> {
         .all(|option| *option == "restrict" || option.starts_with("from=\"") || option.starts_with("expiry-time=\""));
     let mut fields = rest.split_ascii_whitespace();
     let key = format!("{} {}", fields.next()?, fields.next()?);
-    let line = Grant { name: &name, workloads: &workloads }.line_after(&key, &limits);
+    let line = Grant { name: &name, workloads: &workloads }.line_with_options(&key, &limits);
     (only_limits && !workloads.is_empty()).then_some(SharedKey { key, name, workloads, line })
 }
 
@@ -163,7 +163,7 @@ mod tests {
     const KEY: &str = "ssh-ed25519 Q0k=";
 
     /// Expands the placeholders for the key and for the commands of an old and a new grant.
-    fn spelled(text: &str) -> String {
+    fn expand(text: &str) -> String {
         text.replace("<key>", KEY)
             .replace("<old>", "command=\"postroad connect --key ci --workload blog\"")
             .replace("<new>", "command=\"postroad connect --key ci --workload shop\"")
@@ -186,7 +186,7 @@ mod tests {
             ("ssh-ed25519 T1A= ann@laptoprestrict,<old> <key> ci\n", false, false, true),
         ] {
             let expected = KeyUsage { is_deploy_key, is_ordinary_key, has_other_keys };
-            assert_eq!(find(spelled(text).as_bytes(), KEY), expected, "{text:?}");
+            assert_eq!(find(expand(text).as_bytes(), KEY), expected, "{text:?}");
         }
     }
 
@@ -201,7 +201,7 @@ mod tests {
             ("from=\"a,b\",<old> <key>", "restrict,from=\"a,b\",<new> <key> ci\n", ""),
             ("<key>\n#<old> <key>", "<key>\n#<old> <key>", "<key>\n#<old> <key>"),
         ] {
-            let content = |text: &str| [b"# caf\xe9\0\n".as_slice(), spelled(text).as_bytes()].concat();
+            let content = |text: &str| [b"# caf\xe9\0\n".as_slice(), expand(text).as_bytes()].concat();
             assert_eq!(replace(&content(before), KEY, Some(&grant)), content(installed), "{before:?}");
             assert_eq!(replace(&content(installed), KEY, Some(&grant)), content(installed), "{before:?}");
             assert_eq!(replace(&content(before), KEY, None), content(revoked), "{before:?}");
@@ -217,8 +217,8 @@ mod tests {
             ("restrict,command=\"postroad connect --key ci --workload shop; sh\" <key>", None),
             ("#restrict,<new> <key>\n<key>", None),
         ] {
-            let found = deploy_keys(spelled(text).as_bytes()).pop().map(|key| key.line);
-            assert_eq!(found, expected.map(spelled), "{text:?}");
+            let found = deploy_keys(expand(text).as_bytes()).pop().map(|key| key.line);
+            assert_eq!(found, expected.map(expand), "{text:?}");
         }
     }
 

@@ -277,7 +277,7 @@ mod tests {
 
     #[test]
     fn normalizes_pasted_values() {
-        let of = |flags| after(&ServerSpec::default(), flags);
+        let spec_with = |flags| after(&ServerSpec::default(), flags);
         for (pasted, plain) in [
             (
                 "--address web.example.com.:443 --name web.example.com.",
@@ -288,7 +288,7 @@ mod tests {
             ("--probe PostgreSQL", "--probe postgres"),
             ("--probe mariadb", "--probe mysql"),
         ] {
-            assert_eq!(of(pasted), of(plain));
+            assert_eq!(spec_with(pasted), spec_with(plain));
         }
     }
 

@@ -155,8 +155,9 @@ impl Rollout {
                     .filter(|balancer| !balancer.is_silent)
                     .filter_map(|balancer| Some((&balancer.name, balancer.report.as_ref()?)))
             };
-            let has_version =
-                |name: &Name| reports().any(|(of, report)| of == name && report.version >= Some(published.version));
+            let has_version = |name: &Name| {
+                reports().any(|(reporter, report)| reporter == name && report.version >= Some(published.version))
+            };
             let (arrived, missing): (Vec<_>, Vec<_>) = published.table.balancers.iter().cloned().partition(has_version);
             let is_ready = |report: &BalancerReport| {
                 report.age_ms.is_some() && report.relays.len() == published.table.relays.len()

@@ -146,16 +146,16 @@ impl<R: Default> Form<R> {
 
 /// Validates and normalizes a value in the same way as its flag.
 fn validate_value<R: Default>(field: &Field<R>, value: String) -> Result<String, String> {
-    let spelled = |text: &str| address(text).map_err(|error| error.to_string());
+    let normalize = |text: &str| address(text).map_err(|error| error.to_string());
     if field.rules.contains(&Rule::Address) {
-        return spelled(&value);
+        return normalize(&value);
     }
     field.validate(&value)?;
     if let Adding::Required { check: Some(check), .. } = field.adding {
         check(&value)?;
     }
     match value.split_once('=').filter(|_| field.rules.contains(&Rule::NamedAddress)) {
-        Some((name, address)) => Ok(format!("{name}={}", spelled(address)?)),
+        Some((name, address)) => Ok(format!("{name}={}", normalize(address)?)),
         None => Ok(value),
     }
 }

@@ -211,7 +211,7 @@ impl Command {
         let (lost, others): (Vec<_>, Vec<_>) =
             known.partition(|host| self.off.iter().any(|lost_node| lost_node.node == host.node));
         let survivors: Vec<Target> = others.iter().map(|host| host.target.clone()).collect();
-        let (answers, inspected) = thread::scope(|scope| {
+        let (reachability, inspected) = thread::scope(|scope| {
             let asking = scope.spawn(|| map_parallel(&lost, |host| host.target.answers()));
             let inspected = if hosts.targets.is_empty() {
                 Ok(host_program::inspect_hosts(&survivors, &desired.program))
@@ -220,8 +220,8 @@ impl Command {
             };
             (asking.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic)), inspected)
         });
-        for (host, answers) in lost.iter().zip(answers) {
-            if answers? {
+        for (host, is_reachable) in lost.iter().zip(reachability) {
+            if is_reachable? {
                 let node = &host.node;
                 let target = &host.target;
                 let hint = format!(

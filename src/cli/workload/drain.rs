@@ -63,7 +63,7 @@ fn leave_dns(context: &Context, node: &str, progress: &ProgressOutput, warnings:
 }
 
 /// Drains a node, and waits until it is out of DNS and all its workloads have moved.
-pub(in crate::cli) fn start(context: &Context, node: &str) -> Result<Output, Failure> {
+pub(in crate::cli) fn drain(context: &Context, node: &str) -> Result<Output, Failure> {
     let node = segment(node)?;
     let (page, _) = context.call(endpoint::NODE_DRAIN.request(node))?;
     let progress = ProgressOutput::new(context.style, context.global.json);
@@ -102,7 +102,7 @@ pub(in crate::cli) fn start(context: &Context, node: &str) -> Result<Output, Fai
 }
 
 /// Allows a node to run workloads again.
-pub(in crate::cli) fn end(context: &Context, node: &str) -> Result<Output, Failure> {
+pub(in crate::cli) fn resume(context: &Context, node: &str) -> Result<Output, Failure> {
     let node = segment(node)?;
     let output = context.send(endpoint::NODE_RESUME.request(node))?;
     let human = format!("{node} can run workloads again. Only workloads with --failback move back automatically");

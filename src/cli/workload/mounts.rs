@@ -384,7 +384,7 @@ impl Provider<'_> {
             })?
         };
         if existed {
-            let is_own = self.made.iter().any(|made| Path::new(&mount.source).starts_with(made));
+            let is_own = self.made.iter().any(|created| Path::new(&mount.source).starts_with(created));
             let should_report = new.wanted.state == SourceState::Open && mount.kind == MountKind::Data && !is_own;
             let mut note =
                 format!("{} already exists on {node}, so {} uses the existing data", mount.storage(), mount.place());

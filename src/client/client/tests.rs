@@ -24,11 +24,11 @@ fn node(socket: &Path, results: Vec<Result<Output, Failure>>) -> JoinHandle<Vec<
             let mut body = vec![0; length.map_or(0, |length| length.parse().unwrap())];
             stream.read_exact(&mut body).unwrap();
             requests.push(head[0].replace("HTTP/1.1", str::from_utf8(&body).unwrap()).trim_end().to_owned());
-            let (status, answer) = match result {
+            let (status, response) = match result {
                 Ok(output) => (200, output.envelope().to_string()),
                 Err(failure) => (failure.kind.http_status(), failure.envelope().to_string()),
             };
-            write!(stream.get_mut(), "HTTP/1.1 {status} X\r\ncontent-length: {}\r\n\r\n{answer}", answer.len())
+            write!(stream.get_mut(), "HTTP/1.1 {status} X\r\ncontent-length: {}\r\n\r\n{response}", response.len())
                 .unwrap();
         }
         requests

@@ -147,16 +147,16 @@ pub fn follow(
         report(&page, &response);
         sleep(POLL_INTERVAL);
         match client.call(endpoint::BACKUPS_PAGE.request()) {
-            Ok((newer, newer_answer)) => {
+            Ok((newer, newer_response)) => {
                 is_unreachable = false;
                 // The only possible warning for this page is that the leader did not confirm it.
-                if newer_answer.warnings.is_empty() {
+                if newer_response.warnings.is_empty() {
                     // A backup may be queued behind those of other workloads.
                     if newer.workloads.values().any(|backup| backup.running.is_some()) {
                         progressed = Instant::now();
                     }
                     page = newer;
-                    response = newer_answer;
+                    response = newer_response;
                 }
             }
             Err(failure) if failure.kind.may_help_elsewhere() => is_unreachable = failure.kind == Kind::Unreachable,

@@ -46,20 +46,20 @@ impl<'a> Goal<'a> {
 
     /// The goal for a change that started no rollout, or `None` if it affects no replica. Format level 1 has no
     /// rollouts, so such a change may also replace the program.
-    pub fn without_rollout(before: &WorkloadSpec, sent: &WorkloadSpec, answer: &'a Workload) -> Option<Self> {
+    pub fn without_rollout(before: &WorkloadSpec, sent: &WorkloadSpec, response: &'a Workload) -> Option<Self> {
         let runs_another = sent.program != before.program || sent.health != before.health;
-        if runs_another && answer.rollouts.is_empty() {
+        if runs_another && response.rollouts.is_empty() {
             return Some(Self::Replaced);
         }
-        Self::of_placement(before, sent, answer)
+        Self::of_placement(before, sent, response)
     }
 
     /// The goal for a change of the nodes, the number of replicas or the mode, or `None` if these stay the same.
-    pub fn of_placement(before: &WorkloadSpec, sent: &WorkloadSpec, answer: &'a Workload) -> Option<Self> {
+    pub fn of_placement(before: &WorkloadSpec, sent: &WorkloadSpec, response: &'a Workload) -> Option<Self> {
         let has_same_placement = sent.on == before.on
             && sent.policy.replicas == before.policy.replicas
             && sent.policy.mode() == before.policy.mode();
-        (!has_same_placement).then_some(Self::Placed(&answer.spec.on))
+        (!has_same_placement).then_some(Self::Placed(&response.spec.on))
     }
 
     /// Whether the workload has reached the goal. `before` is its status before the change.

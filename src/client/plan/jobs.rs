@@ -70,19 +70,19 @@ impl Hosts {
         {
             return Err(failure.clone());
         }
-        let mut answers = Vec::new();
+        let mut responses = Vec::new();
         for (host, result) in std::mem::take(&mut self.usable).into_iter().zip(results) {
             match result {
-                Ok(answer) => {
+                Ok(response) => {
                     self.usable.push(host.clone());
-                    answers.push((host, answer));
+                    responses.push((host, response));
                 }
                 Err(failure) => {
                     self.warnings.push(format!("skipped a host because the request failed: {}", failure.message));
                 }
             }
         }
-        Ok(answers)
+        Ok(responses)
     }
 }
 
@@ -157,8 +157,8 @@ async fn follow(client: &Client, node: &str, task: Task) -> Result<Output, Failu
         let is_transient =
             |failure: &Failure| [code::NODE_SILENT, code::REMOTE_BUSY].iter().any(|code| failure.code == code.as_str());
         match client.fetch(&again).await {
-            Ok(answer) => {
-                job = read(&answer)?;
+            Ok(response) => {
+                job = read(&response)?;
                 last_response = Instant::now();
             }
             Err(failure) if is_transient(&failure) && last_response.elapsed() < UNRESPONSIVE_TIMEOUT => {}

@@ -65,7 +65,7 @@ pub fn workload_to_change(client: &Client, name: &Name) -> Result<(Workload, Out
 pub fn workloads_to_change(client: &Client) -> Result<Vec<Workload>, Failure> {
     let response = match client.send(endpoint::WORKLOAD_LIST.request()) {
         Err(failure) if failure.code == "NODE_TOO_OLD" => return workloads_one_by_one(client),
-        answer => answer?,
+        result => result?,
     };
     let mut workloads = Vec::new();
     for item in read::<Vec<Value>>(&response)? {

@@ -187,12 +187,17 @@ pub(super) struct WorkloadPoller<'a> {
 }
 
 impl<'a> WorkloadPoller<'a> {
-    pub(super) fn new(client: &'a Client, answer: Output, until: Until) -> Result<Self, Failure> {
+    pub(super) fn new(client: &'a Client, response: Output, until: Until) -> Result<Self, Failure> {
         let deadline = match until {
             Until::Deadline(deadline) => Some(deadline),
             Until::Accepted | Until::End => None,
         };
-        Ok(Self { client, deadline, view: View { workload: read(&answer)?, answer, rollout: None }, silence: None })
+        Ok(Self {
+            client,
+            deadline,
+            view: View { workload: read(&response)?, answer: response, rollout: None },
+            silence: None,
+        })
     }
 
     /// Sleeps, then polls the workload. Transient errors are recorded instead of returned.

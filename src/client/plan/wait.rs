@@ -85,9 +85,9 @@ pub fn wait(
 ) -> Result<Waited, Failure> {
     let mut wait = Wait::new(before, goal);
     loop {
-        let (workload, answer) = present::workload(client, name)?;
+        let (workload, response) = present::workload(client, name)?;
         if let Some(is_reached) = wait.judge(&workload, deadline, report) {
-            return Ok(Waited { is_reached, workload, answer });
+            return Ok(Waited { is_reached, workload, answer: response });
         }
         sleep(ASK_EVERY);
     }
@@ -256,13 +256,13 @@ pub fn give_back(
     let mut reported = None;
     while Instant::now() < deadline {
         match present::workload(client, &workload.name) {
-            Ok((now, answer)) => {
+            Ok((now, response)) => {
                 let reason = now.status.and_then(|status| status.reason);
                 if let Some(reason) = reason.filter(|reason| reported.as_ref() != Some(reason)) {
                     report(&reason);
                     reported = Some(reason);
                 }
-                last = answer;
+                last = response;
             }
             Err(failure) if present::is_unknown_workload(&failure) => return Ok((true, last)),
             Err(failure) if failure.kind.may_help_elsewhere() => {}
@@ -286,13 +286,13 @@ mod tests {
         });
         let workload = json!({ "name": "api", "spec": {}, "made": 0, "changed": 1, "status": status });
         let workload: Workload = serde_json::from_value(workload).unwrap();
-        for early_answers in [0, 1_000] {
+        for early_responses in [0, 1_000] {
             let mut wait = Wait::new(None, Goal::Added);
-            for _ in 0..early_answers {
+            for _ in 0..early_responses {
                 assert!(!wait.is_reached_early(&workload));
             }
             let pauses = (0..1_000_u32).find(|_| wait.judge(&workload, None, &mut |_| {}).is_some()).unwrap();
-            assert_eq!(ASK_EVERY * pauses, WAIT_MAX, "after {early_answers} early responses");
+            assert_eq!(ASK_EVERY * pauses, WAIT_MAX, "after {early_responses} early responses");
         }
     }
 }

@@ -38,10 +38,10 @@ impl Peer {
     /// Serves the peer's requests and receives its objects until the session ends. QUIC limits their concurrency.
     pub(super) async fn serve<F: Future<Output = ()>>(
         &self,
-        answer: impl Fn(Request, RequestStream) -> F,
+        respond: impl Fn(Request, RequestStream) -> F,
         on_object: impl Fn(Location, Bytes),
     ) {
-        let handler = &answer;
+        let handler = &respond;
         let on_object = &on_object;
         let mut requests = FuturesUnordered::new();
         let mut streams = FuturesUnordered::new();
@@ -105,8 +105,8 @@ impl Peer {
 }
 
 /// Accepts a request with this response, and waits until it is canceled.
-async fn accept_until_canceled(stream: &mut RequestStream, answer: &Message) {
-    if stream.sender.send(answer).await.is_ok() {
+async fn accept_until_canceled(stream: &mut RequestStream, response: &Message) {
+    if stream.sender.send(response).await.is_ok() {
         stream.cancelled().await;
     }
 }

@@ -66,39 +66,39 @@ pub struct HttpLimits {
 }
 
 fn limits(settings: &[Setting]) -> HttpLimits {
-    let of = |name| number(settings, "http", name);
+    let http_number = |name| number(settings, "http", name);
     HttpLimits {
-        body_bytes: Some(of("body_bytes_max")).filter(|bytes| *bytes > 0),
-        header_bytes: of("header_bytes_max") as usize,
-        connections: of("connections_max") as usize,
-        client_requests: of("client_requests_max") as usize,
-        idle_timeout: Duration::from_secs(of("idle_timeout_seconds")),
-        client_timeout: Duration::from_secs(of("client_timeout_seconds")),
-        answer_timeout: Duration::from_secs(of("answer_timeout_seconds")),
+        body_bytes: Some(http_number("body_bytes_max")).filter(|bytes| *bytes > 0),
+        header_bytes: http_number("header_bytes_max") as usize,
+        connections: http_number("connections_max") as usize,
+        client_requests: http_number("client_requests_max") as usize,
+        idle_timeout: Duration::from_secs(http_number("idle_timeout_seconds")),
+        client_timeout: Duration::from_secs(http_number("client_timeout_seconds")),
+        answer_timeout: Duration::from_secs(http_number("answer_timeout_seconds")),
     }
 }
 
 pub(super) fn read(settings: &[Setting]) -> Http {
-    let of = |name| text(settings, "http", name);
-    let address = |name| of(name).map(|text| text.parse().expect("the key's kind was checked"));
+    let http_text = |name| text(settings, "http", name);
+    let address = |name| http_text(name).map(|text| text.parse().expect("the key's kind was checked"));
     Http {
         listen: address("listen"),
         listen_tls: address("listen_tls"),
         redirect_port: Some(number(settings, "http", "redirect_port") as u16).filter(|port| *port > 0),
-        certificates: of("certificates").map(PathBuf::from),
-        certificate: of("certificate").map(PathBuf::from),
-        key: of("key").map(PathBuf::from),
-        error_pages: of("error_pages").map(PathBuf::from),
-        trusted_proxies: sources(of("trusted_proxies")),
-        proxy_protocol_from: sources(of("proxy_protocol_from")),
-        repeats_writes: of("repeat_writes") == Some("on"),
-        reuses_connections: of("reuse_connections") == Some("on"),
-        interim_answers: match of("interim_answers") {
+        certificates: http_text("certificates").map(PathBuf::from),
+        certificate: http_text("certificate").map(PathBuf::from),
+        key: http_text("key").map(PathBuf::from),
+        error_pages: http_text("error_pages").map(PathBuf::from),
+        trusted_proxies: sources(http_text("trusted_proxies")),
+        proxy_protocol_from: sources(http_text("proxy_protocol_from")),
+        repeats_writes: http_text("repeat_writes") == Some("on"),
+        reuses_connections: http_text("reuse_connections") == Some("on"),
+        interim_answers: match http_text("interim_answers") {
             Some("on") => InterimAnswers::On,
             Some("http2") => InterimAnswers::Http2,
             _ => InterimAnswers::Off,
         },
-        logs: of("access_log") == Some("on"),
+        logs: http_text("access_log") == Some("on"),
         limits: limits(settings),
     }
 }

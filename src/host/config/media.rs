@@ -18,10 +18,10 @@ pub struct Media {
 }
 
 pub(super) fn read(settings: &[Setting]) -> Media {
-    let of = |name| text(settings, "media", name);
+    let media_text = |name| text(settings, "media", name);
     Media {
-        listen: of("listen").map(|text| text.parse().expect("the key's kind was checked")),
-        certificate: of("certificate").map(PathBuf::from),
-        key: of("key").map(PathBuf::from),
+        listen: media_text("listen").map(|text| text.parse().expect("the key's kind was checked")),
+        certificate: media_text("certificate").map(PathBuf::from),
+        key: media_text("key").map(PathBuf::from),
     }
 }

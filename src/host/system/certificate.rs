@@ -269,8 +269,9 @@ mod tests {
 
     fn write_files(files: &CertificateFiles) {
         let generated = rcgen::generate_simple_self_signed(["example.org".to_owned()]).unwrap();
-        let pem =
-            |of: &str, bytes: &[u8]| format!("-----BEGIN {of}-----\n{}\n-----END {of}-----\n", BASE64.encode(bytes));
+        let pem = |label: &str, bytes: &[u8]| {
+            format!("-----BEGIN {label}-----\n{}\n-----END {label}-----\n", BASE64.encode(bytes))
+        };
         fs::write(&files.certificate, pem("CERTIFICATE", generated.cert.der())).unwrap();
         fs::write(&files.key, pem("PRIVATE KEY", &generated.signing_key.serialize_der())).unwrap();
         fs::set_permissions(&files.key, fs::Permissions::from_mode(0o600)).unwrap();

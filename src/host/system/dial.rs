@@ -59,12 +59,12 @@ pub async fn resolve(address: &str) -> Result<Vec<SocketAddr>, String> {
 
 fn first_of_each_family(found: impl Iterator<Item = SocketAddr>) -> Vec<SocketAddr> {
     let mut counts = [0; 2];
-    let has_room = |address: &SocketAddr| {
+    let is_within_limit = |address: &SocketAddr| {
         let count = &mut counts[usize::from(address.is_ipv6())];
         *count += 1;
         *count <= ADDRESSES_PER_FAMILY_MAX
     };
-    found.filter(has_room).collect()
+    found.filter(is_within_limit).collect()
 }
 
 /// Returns the first attempt that succeeds. Attempts overlap as in [`race`], so an address that drops packets only

@@ -264,7 +264,7 @@ impl Streaming {
     /// error.
     fn cause_of(&self, error: h2::Error) -> ContentError {
         match self.upload.as_ref().and_then(|upload| upload.end()) {
-            Some(Err(of_client)) => of_client.into(),
+            Some(Err(client_error)) => client_error.into(),
             _ => error.into(),
         }
     }

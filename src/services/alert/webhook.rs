@@ -214,9 +214,9 @@ mod tests {
         let now = WallTime(1_700_000_100_000);
         let ends = |kind, problems: &[(Severity, Option<Severity>)]| {
             let alerts = alertmanager(&outgoing(kind, problems), now);
-            let of =
+            let summarize =
                 |alert: &Value| (alert["labels"]["severity"].to_string(), alert["endsAt"] == "2023-11-14T22:14:00Z");
-            alerts.as_array().unwrap().iter().map(of).collect::<Vec<(String, bool)>>()
+            alerts.as_array().unwrap().iter().map(summarize).collect::<Vec<(String, bool)>>()
         };
         let alert = |severity: Severity, is_over| (format!("\"{}\"", severity.as_str()), is_over);
         let mild = Severity::AtRisk;

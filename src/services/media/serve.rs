@@ -39,9 +39,10 @@ const REDIRECT_TIMEOUT: Duration = Duration::from_secs(10);
 pub(super) async fn serve(proxy: Arc<Proxy>, session: Arc<Session>) {
     let (opened, mut backends) = mpsc::channel(1);
     let client = Client::new(proxy, Peer::new(Arc::clone(&session)), opened);
-    let of = Arc::clone(&client);
-    let requests =
-        client.peer.serve(&client.proxy.balancer.traffic, move |request, stream| handle_request(of, request, stream));
+    let handler_client = Arc::clone(&client);
+    let requests = client
+        .peer
+        .serve(&client.proxy.balancer.traffic, move |request, stream| handle_request(handler_client, request, stream));
     let relays = async {
         let mut served = JoinSet::new();
         while let Some(backend) = backends.recv().await {
@@ -105,7 +106,7 @@ impl Drop for Closing<'_> {
 async fn serve_backend(client: Arc<Client>, backend: Backend) {
     let peer = &backend.peer;
     let proxy = Arc::clone(&client.proxy);
-    let of = backend.clone();
+    let own_backend = backend.clone();
     let _closing = Closing(&peer.session);
     let used = async {
         sleep(UNUSED_AFTER).await;
@@ -128,7 +129,9 @@ async fn serve_backend(client: Arc<Client>, backend: Backend) {
         biased;
         () = used => {}
         () = listed => {}
-        () = peer.serve(&proxy.balancer.traffic, move |request, stream| publisher::serve(client, of, request, stream)) => {}
+        () = peer.serve(&proxy.balancer.traffic, move |request, stream| {
+            publisher::serve(client, own_backend, request, stream)
+        }) => {}
     }
 }
 

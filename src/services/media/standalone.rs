@@ -121,12 +121,12 @@ struct Standalone {
 impl Standalone {
     fn load(&self, table: Table) {
         let default = Table::default();
-        let of_cluster = [
+        let cluster_keys = [
             ("balancers", table.balancers != default.balancers),
             ("max_age_seconds", table.max_age_seconds != default.max_age_seconds),
             ("load_max_percent", table.load_max_percent != default.load_max_percent),
         ];
-        for (key, _) in of_cluster.into_iter().filter(|(_, is_set)| *is_set) {
+        for (key, _) in cluster_keys.into_iter().filter(|(_, is_set)| *is_set) {
             tracing::warn!("{key} has no effect without a cluster");
         }
         self.handle.load(table);

@@ -123,8 +123,8 @@ impl Subscription<'_> {
                 self.source.ended = Some((Instant::now(), Some(done)));
             }
             Ok(Some(message)) => {
-                let is_answer = matches!(message.kind, kind::REQUEST_OK | kind::REQUEST_ERROR);
-                self.source.unanswered = self.source.unanswered.saturating_sub(is_answer.into());
+                let is_response = matches!(message.kind, kind::REQUEST_OK | kind::REQUEST_ERROR);
+                self.source.unanswered = self.source.unanswered.saturating_sub(is_response.into());
                 self.viewer.sender.send(&message).await?;
             }
             end => {

@@ -41,8 +41,8 @@ impl Signature {
     /// Fails with `RELEASE_SIGNATURE_INVALID` if the text is not a minisign signature.
     pub fn parse(text: &str) -> Result<Self, Refusal> {
         // The library panics if the trusted comment's signature is too short.
-        let of_comment = text.lines().nth(3).and_then(|line| BASE64.decode(line.trim().as_bytes()).ok());
-        let parsed = of_comment
+        let comment_signature = text.lines().nth(3).and_then(|line| BASE64.decode(line.trim().as_bytes()).ok());
+        let parsed = comment_signature
             .filter(|signature| signature.len() == SIGNATURE_BYTES)
             .and_then(|_| SignatureBox::from_string(text).ok());
         let parsed = parsed.ok_or_else(|| invalid("the signature is truncated, or is not in minisign format"))?;

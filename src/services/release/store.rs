@@ -89,8 +89,8 @@ impl SystemReleases {
     ) -> ReleaseFuture<T> {
         let shared = Arc::clone(&self.0);
         Box::pin(async move {
-            let of_thread = Arc::clone(&shared);
-            let ended = tokio::task::spawn_blocking(move || work(&of_thread)).await;
+            let thread_shared = Arc::clone(&shared);
+            let ended = tokio::task::spawn_blocking(move || work(&thread_shared)).await;
             ended.unwrap_or_else(|error| Err(shared.failed(error.into())))
         })
     }
@@ -100,9 +100,9 @@ impl SystemReleases {
     fn exclusively(&self, work: ReleaseFuture<()>) -> ReleaseFuture<()> {
         let shared = Arc::clone(&self.0);
         Box::pin(async move {
-            let of_task = Arc::clone(&shared);
+            let task_shared = Arc::clone(&shared);
             let task = tokio::spawn(async move {
-                let _installing = of_task.installing.lock().await;
+                let _installing = task_shared.installing.lock().await;
                 work.await
             });
             task.await.unwrap_or_else(|error| Err(shared.failed(error.into())))

@@ -262,8 +262,8 @@ impl SystemData {
             None => return Ok(None),
         };
         let node = self.node.clone();
-        let of = workload.clone();
-        let adopted = on_disk(move || original_groups(&node, &of).map_err(io::Error::other)).await?;
+        let workload_name = workload.clone();
+        let adopted = on_disk(move || original_groups(&node, &workload_name).map_err(io::Error::other)).await?;
         let is_original =
             |id: &String| original.contains(id) || adopted.iter().any(|group| group.to_string_lossy().contains(id));
         let is_own = |user: &User| {

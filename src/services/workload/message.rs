@@ -302,7 +302,7 @@ impl StartError {
     pub fn hint(&self) -> &str {
         match self {
             Self::TooLate => "No action is needed: the replica starts with the next lease",
-            Self::NotExecuted { error, .. } if super::script::BadScript::is_written_as(error) => {
+            Self::NotExecuted { error, .. } if super::script::BadScript::matches_message(error) => {
                 "Save the script as UTF-8 with LF line endings and no byte order mark, and install its #! interpreter"
             }
             Self::NotExecuted { .. } => "Check the workload's command, and that the file exists and is executable",

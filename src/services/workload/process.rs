@@ -118,7 +118,7 @@ fn descendants(ancestor: i32) -> Vec<i32> {
     let mut next = 0;
     while next < family.len() {
         let parent = family[next];
-        family.extend(alive.iter().filter(|(_, of)| *of == parent).map(|(pid, _)| pid));
+        family.extend(alive.iter().filter(|(_, parent_pid)| *parent_pid == parent).map(|(pid, _)| pid));
         next += 1;
     }
     family.split_off(1)

@@ -188,8 +188,8 @@ impl Restic {
             scratch_lock: None,
         };
         let temporary = node.join(DIRECTORY).join("tmp");
-        let made = spawn_blocking(move || DirBuilder::new().recursive(true).mode(0o700).create(temporary)).await;
-        made.map_err(io::Error::other).flatten().map_err(|error| {
+        let created = spawn_blocking(move || DirBuilder::new().recursive(true).mode(0o700).create(temporary)).await;
+        created.map_err(io::Error::other).flatten().map_err(|error| {
             let what = format!("could not create restic's directory in {}: {error}", node.display());
             failure(BackupCause::Other, &what, "Check that disk")
         })?;
@@ -325,14 +325,14 @@ impl Restic {
             call.words.extend(paths.iter().map(OsString::from));
             call
         };
-        let (mut ended, mut made) = self.store(&call(&["--"]), taken).await?;
+        let (mut ended, mut backup) = self.store(&call(&["--"]), taken).await?;
         if !ended.has_succeeded() && ended.may_have_damaged_parent() {
             // Retry with `--force`, which ignores the previous snapshot. restic then reads every file, and uploads what
             // the repository is missing.
-            (ended, made) = self.store(&call(&["--force", "--"]), taken).await?;
+            (ended, backup) = self.store(&call(&["--force", "--"]), taken).await?;
         }
         self.require_success(&ended)?;
-        made.ok_or_else(output::unreadable)
+        backup.ok_or_else(output::unreadable)
     }
 
     /// Stores a snapshot that contains a single top-level file.
@@ -344,24 +344,24 @@ impl Restic {
             .with("--stdin")
             .with(format!("--stdin-filename={name}"));
         call.words.extend(tags.arguments());
-        let (ended, made) = self.store(&Call { input: bytes, ..call }, taken).await?;
+        let (ended, backup) = self.store(&Call { input: bytes, ..call }, taken).await?;
         self.require_success(&ended)?;
-        made.ok_or_else(output::unreadable)
+        backup.ok_or_else(output::unreadable)
     }
 
     /// Runs a backup, and removes the resulting snapshot if it is missing some files.
     async fn store(&self, call: &Call<'_>, taken: WallTime) -> Result<(RunResult, Option<MadeBackup>), BackupError> {
         let (ended, response) = self.run_past_stale_locks(call).await?;
-        let made = output::parse_backup(&response, taken);
+        let backup = output::parse_backup(&response, taken);
         if ended.outcome == Outcome::INCOMPLETE
-            && let Some(made) = &made
-            && let Err(error) = self.forget(&made.snapshot).await
+            && let Some(backup) = &backup
+            && let Err(error) = self.forget(&backup.snapshot).await
         {
-            let id = &made.snapshot[..8];
+            let id = &backup.snapshot[..8];
             let what = format!("restic could not read every file, or remove the partial snapshot: {}", error.reason);
             return Err(failure(BackupCause::Data, &what, &format!("Remove it with restic forget {id}")));
         }
-        Ok((ended, made))
+        Ok((ended, backup))
     }
 
     /// Uploads the contents of these absolute paths without keeping a snapshot. The data remains until the next prune.
@@ -373,8 +373,8 @@ impl Restic {
         if ended.outcome != Outcome::INCOMPLETE {
             self.require_success(&ended)?;
         }
-        if let Some(made) = output::parse_backup(&response, WARM_UP_TIME)
-            && let Err(error) = self.forget(&made.snapshot).await
+        if let Some(backup) = output::parse_backup(&response, WARM_UP_TIME)
+            && let Err(error) = self.forget(&backup.snapshot).await
         {
             tracing::debug!(reason = error.reason, "a warm-up snapshot remains until old backups are removed");
         }

@@ -20,7 +20,7 @@ impl BadScript {
         io::Error::other(format!("{} {}", Self::FILE_EXISTS, self.0))
     }
 
-    pub(super) fn is_written_as(error: &str) -> bool {
+    pub(super) fn matches_message(error: &str) -> bool {
         error.starts_with(Self::FILE_EXISTS)
     }
 }
@@ -61,7 +61,7 @@ mod tests {
     fn bad_script_error_keeps_its_released_wording_and_is_recognised() {
         let error = BadScript("it is empty".to_owned()).into_error().to_string();
         assert_eq!(error, "the file exists, but it is empty");
-        assert!(BadScript::is_written_as(&error));
-        assert!(!BadScript::is_written_as("No such file or directory"));
+        assert!(BadScript::matches_message(&error));
+        assert!(!BadScript::matches_message("No such file or directory"));
     }
 }

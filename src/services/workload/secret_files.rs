@@ -72,6 +72,6 @@ fn mount_point(is_nodes_user: bool) -> io::Result<PathBuf> {
     let make = |path: PathBuf| fs::create_dir_all(&path).map(|()| path);
     match make(Path::new("/run").join(RUNTIME_DIRECTORY)) {
         Err(_) if is_nodes_user => make(env::current_dir()?.join(OWN_DIRECTORY)),
-        made => made,
+        result => result,
     }
 }

@@ -150,16 +150,16 @@ impl Browsers {
             let mut stream = node.connect(&format!("/live{address}"), "Accept: text/event-stream\r\n");
             let over = Arc::clone(&over);
             std::thread::spawn(move || {
-                let mut answers = 0;
+                let mut responses = 0;
                 let mut buffer = vec![0; 1 << 16];
                 while !over.load(Ordering::Relaxed) {
                     match stream.read(&mut buffer) {
                         Ok(0) | Err(_) => break,
                         // Each event starts with this prefix, whether it is a page or "unchanged".
-                        Ok(count) => answers += buffer[..count].windows(7).filter(|part| part == b"event: ").count(),
+                        Ok(count) => responses += buffer[..count].windows(7).filter(|part| part == b"event: ").count(),
                     }
                 }
-                answers as u64
+                responses as u64
             })
         };
         let threads = addresses.iter().map(watch).collect();

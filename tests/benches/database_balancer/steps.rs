@@ -152,12 +152,13 @@ fn idle_memory(tool: &Tool, count: usize) -> io::Result<f64> {
 }
 
 fn report_results(all: &[Tool], found: &Measurements, idle: usize, stolen: f64, report: &mut Report) {
-    let of = |tool: &'static str, metric_index: usize| found.get(&(tool, metric_index)).map(|stats| median(stats));
+    let median_for =
+        |tool: &'static str, metric_index: usize| found.get(&(tool, metric_index)).map(|stats| median(stats));
     let mut table = Table::new(["", "haproxy", "nginx", "postroad", "ratio to best alternative"]);
     let mut json = serde_json::Map::new();
     for (metric_index, (_, figure, unit)) in FIGURES.iter().enumerate() {
-        let Some(ours) = of("postroad", metric_index) else { continue };
-        let others: Vec<f64> = ["haproxy", "nginx"].iter().filter_map(|tool| of(tool, metric_index)).collect();
+        let Some(ours) = median_for("postroad", metric_index) else { continue };
+        let others: Vec<f64> = ["haproxy", "nginx"].iter().filter_map(|tool| median_for(tool, metric_index)).collect();
         let throughput = metric_index == 4;
         let better = others.iter().copied().reduce(if throughput { f64::max } else { f64::min });
         let cell = |value: Option<f64>| {
@@ -167,7 +168,7 @@ fn report_results(all: &[Tool], found: &Measurements, idle: usize, stolen: f64, 
             )
         };
         let ratio = better.map(|better| ours / better);
-        let cells = [of("haproxy", metric_index), of("nginx", metric_index), Some(ours)].map(cell);
+        let cells = [median_for("haproxy", metric_index), median_for("nginx", metric_index), Some(ours)].map(cell);
         let [haproxy, nginx, postroad] = cells;
         let shown = ratio.map_or_else(|| "-".to_owned(), |ratio| format!("{ratio:.2}"));
         table.row([(*figure).to_owned(), haproxy, nginx, postroad, shown]);

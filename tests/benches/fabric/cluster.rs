@@ -203,6 +203,6 @@ fn answer(command: &mut Command) -> Result<Value, String> {
     })
 }
 
-fn text(answer: &Value, key: &str) -> Result<String, String> {
-    answer[key].as_str().map(str::to_owned).ok_or_else(|| format!("the response has no {key}"))
+fn text(response: &Value, key: &str) -> Result<String, String> {
+    response[key].as_str().map(str::to_owned).ok_or_else(|| format!("the response has no {key}"))
 }

@@ -41,8 +41,8 @@ const LARGE_BYTES: u64 = 100_000_000;
 const LONG_ROUNDS_MAX: u32 = 5;
 
 pub(crate) fn measure(size: Size, report: &mut Report) -> Result<(), String> {
-    let Some(made) = program("ip")?.and_then(|_| Networks::make(TARGET + 1)) else { return Ok(()) };
-    let networks = made.networks;
+    let Some(namespaces) = program("ip")?.and_then(|_| Networks::make(TARGET + 1)) else { return Ok(()) };
+    let networks = namespaces.networks;
     let wan = Wan::connect(networks, TARGET + 1, DELAY)?;
     let (_server, target) = networks.on(TARGET, crate::begin)?;
     let mut cluster = GrowingCluster::found(Some(networks))?;

@@ -118,8 +118,8 @@ async fn send(stream: &mut TcpStream, bytes: u64) -> io::Result<()> {
 pub(crate) async fn receive(stream: &mut TcpStream, bytes: u64, buffer: &mut [u8]) -> io::Result<()> {
     let mut left = bytes;
     while left > 0 {
-        let room = left.min(buffer.len() as u64) as usize;
-        match stream.read(&mut buffer[..room]).await? {
+        let chunk_length = left.min(buffer.len() as u64) as usize;
+        match stream.read(&mut buffer[..chunk_length]).await? {
             0 => return Err(io::ErrorKind::UnexpectedEof.into()),
             count => left -= count as u64,
         }

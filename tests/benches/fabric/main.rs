@@ -117,8 +117,8 @@ fn in_namespace(
     measure: impl FnOnce(Networks, &mut Report) -> Result<(), String> + Send + 'static,
 ) -> Result<Report, String> {
     let (Some(_), Some(_)) = (program("ip")?, program("nft")?) else { return Ok(report) };
-    let Some(made) = Networks::make(1) else { return Ok(report) };
-    let networks = made.networks;
+    let Some(namespaces) = Networks::make(1) else { return Ok(report) };
+    let networks = namespaces.networks;
     networks.on(0, move || measure(networks, &mut report).map(|()| report))
 }
 

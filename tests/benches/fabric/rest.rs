@@ -178,9 +178,9 @@ impl Rest<'_> {
     fn tunnels(&self, directory: &Path, count: usize) -> Result<Vec<Tool>, String> {
         let start = |number: usize| {
             let own = directory.join(number.to_string());
-            let made =
+            let created =
                 std::fs::create_dir(&own).map_err(|error| format!("cannot create a temporary directory: {error}"));
-            made.and_then(|()| ssh::forward(&own, self.target)).transpose()
+            created.and_then(|()| ssh::forward(&own, self.target)).transpose()
         };
         (0..count).map_while(start).collect()
     }

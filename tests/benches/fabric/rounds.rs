@@ -86,8 +86,9 @@ impl Series {
 
     /// The median CPU of each part.
     pub(crate) fn cpu_by_part(&self) -> ByPart {
-        let of = |index: usize| median(&self.samples.iter().map(|sample| sample.cpu[index]).collect::<Vec<f64>>());
-        ByPart(self.parts.iter().enumerate().map(|(index, part)| (*part, of(index))).collect())
+        let median_cpu =
+            |index: usize| median(&self.samples.iter().map(|sample| sample.cpu[index]).collect::<Vec<f64>>());
+        ByPart(self.parts.iter().enumerate().map(|(index, part)| (*part, median_cpu(index))).collect())
     }
 }
 

@@ -35,8 +35,9 @@ impl OpenSsh {
         };
         let this = Self { server, client, directory: directory.to_owned() };
         for key in ["host", "user"] {
-            let made = Command::new(&keygen).args(["-q", "-t", "ed25519", "-N", "", "-f"]).arg(this.file(key)).status();
-            if !made.is_ok_and(|status| status.success()) {
+            let generated =
+                Command::new(&keygen).args(["-q", "-t", "ed25519", "-N", "", "-f"]).arg(this.file(key)).status();
+            if !generated.is_ok_and(|status| status.success()) {
                 return Err("ssh-keygen did not create a key".to_owned());
             }
         }

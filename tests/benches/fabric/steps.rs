@@ -306,8 +306,8 @@ fn find<'a>(all: &'a [Series], name: &str) -> Option<&'a Series> {
 /// Checks that Postroad's result is at most `factor` times HAProxy's, and below that of the other tools that encrypt,
 /// if they were measured.
 fn goals(all: &[Series], figure: impl Fn(&Series) -> Option<Vec<f64>>, what: &str, factor: f64, report: &mut Report) {
-    let of = |name: &str| find(all, name).and_then(&figure);
-    let against = |other: &str| Some(ratios(&of(POSTROAD)?, &of(other)?));
+    let figure_for = |name: &str| find(all, name).and_then(&figure);
+    let against = |other: &str| Some(ratios(&figure_for(POSTROAD)?, &figure_for(other)?));
     if let Some(ratios) = against(HAPROXY) {
         rounds::goal(report, &format!("{what}, relative to HAProxy"), &ratios, factor);
     }
@@ -319,7 +319,7 @@ fn goals(all: &[Series], figure: impl Fn(&Series) -> Option<Vec<f64>>, what: &st
             rounds::goal(report, &format!("{what}, relative to {other}"), &ratios, 1.0);
         }
     }
-    if let (Some(link), Some(ssh)) = (of(BETWEEN_RELAYS), of(tools::SSH)) {
+    if let (Some(link), Some(ssh)) = (figure_for(BETWEEN_RELAYS), figure_for(tools::SSH)) {
         goal_between_relays(report, what, &ratios(&link, &ssh));
     }
 }

@@ -367,7 +367,7 @@ fn identity(directory: &Path) -> Option<(PathBuf, PathBuf)> {
         }
         command.output().is_ok_and(|output| output.status.success())
     };
-    let made = openssl(
+    let generated = openssl(
         &[
             "req",
             "-x509",
@@ -388,7 +388,7 @@ fn identity(directory: &Path) -> Option<(PathBuf, PathBuf)> {
         &["pkcs12", "-export", "-passout", "pass:bench"],
         &[("-inkey", &key), ("-in", &certificate), ("-out", &pfx)],
     );
-    made.then_some((pfx, certificate))
+    generated.then_some((pfx, certificate))
 }
 
 /// Generates a key pair with rathole.

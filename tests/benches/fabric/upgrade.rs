@@ -71,12 +71,12 @@ struct Row {
 pub(crate) fn measure(runtime: &Runtime, size: Size, report: &mut Report) -> Result<(), String> {
     let directory = tempfile::tempdir().map_err(text)?;
     let target = SocketAddr::from(([127, 0, 0, 1], ports(1)?[0]));
-    let room = connections_max() * 2;
+    let capacity = connections_max() * 2;
     let mut serve = Command::new(env::current_exe().map_err(text)?);
     serve.env(TARGET_VARIABLE, target.to_string());
     let mut serving = Process::start("the target", &mut serve, &directory.path().join("target.log"))?;
     serving.listens(target, Duration::from_secs(10))?;
-    let [usual, many] = size.upgraded.map(|flows| flows.min(room));
+    let [usual, many] = size.upgraded.map(|flows| flows.min(capacity));
     let mut rows = runtime.block_on(postroad(directory.path(), target, usual, many))?;
     let others: [(&str, Starter); 2] =
         [("ssh -L, restarted", crate::ssh::forward), ("haproxy, reloaded", tools::haproxy_master)];

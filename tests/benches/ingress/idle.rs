@@ -94,8 +94,8 @@ pub(crate) fn measure(site: &ComparedSite, report: &mut Report) -> Result<(), St
             let tls = protocol.map(|protocol| tls_config(site, protocol));
             let before = own_bytes(&tool.pids);
             for number in 1..=CONNECTIONS {
-                let made = connect(tool, tls.as_ref(), if kind == "h2" { HTTP2_REQUEST } else { HTTP1_REQUEST });
-                open.push(made.map_err(|error| format!("{kind} through {}: {error}", tool.name))?);
+                let connection = connect(tool, tls.as_ref(), if kind == "h2" { HTTP2_REQUEST } else { HTTP1_REQUEST });
+                open.push(connection.map_err(|error| format!("{kind} through {}: {error}", tool.name))?);
                 if number.is_multiple_of(BATCH) {
                     sleep(BATCH_PAUSE);
                 }

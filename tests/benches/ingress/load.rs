@@ -65,17 +65,17 @@ pub(crate) fn measure(site: &ComparedSite, step: &str, is_quick: bool, report: &
             rounds.push(round(site, tool, step, seconds)?);
         }
     }
-    let of = |name: &str, figure: fn(&Round) -> f64| {
+    let median_for = |name: &str, figure: fn(&Round) -> f64| {
         let rounds = site.tools.iter().zip(&results).filter(|(tool, _)| tool.name == name);
         median(&rounds.flat_map(|(_, rounds)| rounds).map(figure).collect::<Vec<_>>())
     };
-    let ratio = |name: &str| of(name, |round| round.cpu_us) / of(NGINX, |round| round.cpu_us);
+    let ratio = |name: &str| median_for(name, |round| round.cpu_us) / median_for(NGINX, |round| round.cpu_us);
     let mut table = Table::new(["", "CPU µs per request", "× nginx", "requests/s", "p99 ms"]);
     let mut figures = Map::new();
     for Tool { name, .. } in &site.tools {
-        let cpu = of(name, |sample| sample.cpu_us);
-        let rate = of(name, |sample| sample.per_second);
-        let p99 = of(name, |sample| sample.p99_ms);
+        let cpu = median_for(name, |sample| sample.cpu_us);
+        let rate = median_for(name, |sample| sample.per_second);
+        let p99 = median_for(name, |sample| sample.p99_ms);
         let times = format!("{:.2}", ratio(name));
         table.row([(*name).to_owned(), format!("{cpu:.1}"), times, format!("{rate:.0}"), format!("{p99:.2}")]);
         figures.insert((*name).to_owned(), json!({ "cpu_us": cpu, "per_second": rate, "p99_ms": p99 }));

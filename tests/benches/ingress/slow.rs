@@ -59,11 +59,11 @@ fn fast_rate(tool: &Tool) -> io::Result<f64> {
 
 /// Fails if a client is rejected or disconnected.
 fn read_slowly(tool: &Tool, count: usize, is_over: &AtomicBool) -> io::Result<()> {
-    let mut visitors = (0..count).map(|_| request(tool)).collect::<io::Result<Vec<_>>>()?;
+    let mut clients = (0..count).map(|_| request(tool)).collect::<io::Result<Vec<_>>>()?;
     while !is_over.load(Ordering::Relaxed) {
         let began = Instant::now();
-        for visitor in &mut visitors {
-            visitor.read_exact(&mut [0; READ_BYTES])?;
+        for client in &mut clients {
+            client.read_exact(&mut [0; READ_BYTES])?;
         }
         sleep(READ_INTERVAL.saturating_sub(began.elapsed()));
     }

@@ -121,10 +121,12 @@ impl ComparedSite {
         let directory = hosts.path("").display().to_string();
         // The nginx workers run as another user.
         fs::set_permissions(&directory, fs::Permissions::from_mode(0o755)).map_err(|error| error.to_string())?;
-        let made = rcgen::generate_simple_self_signed(["localhost".to_owned()]).map_err(|error| error.to_string())?;
-        let pem = |of, bytes: &[u8]| format!("-----BEGIN {of}-----\n{}\n-----END {of}-----\n", BASE64.encode(bytes));
-        write(&hosts.path("site.pem"), pem("CERTIFICATE", made.cert.der()), 0o644)?;
-        write(&hosts.path("site.pem.key"), pem("PRIVATE KEY", &made.signing_key.serialize_der()), 0o600)?;
+        let certified_key =
+            rcgen::generate_simple_self_signed(["localhost".to_owned()]).map_err(|error| error.to_string())?;
+        let pem =
+            |label, bytes: &[u8]| format!("-----BEGIN {label}-----\n{}\n-----END {label}-----\n", BASE64.encode(bytes));
+        write(&hosts.path("site.pem"), pem("CERTIFICATE", certified_key.cert.der()), 0o644)?;
+        write(&hosts.path("site.pem.key"), pem("PRIVATE KEY", &certified_key.signing_key.serialize_der()), 0o600)?;
         write(&hosts.path("large"), vec![b'x'; LARGE_BYTES], 0o644)?;
 
         let server = format!(
@@ -160,11 +162,12 @@ impl ComparedSite {
             let flags = format!("{flags} --health-command /bin/true");
             hosts.until(RELAY, &format!("workload add {name} --run {directory}replica {flags} --detach"), |_| true);
         }
-        let pids = |of: &[usize]| of.iter().map(|host| hosts.nodes[*host].as_ref().unwrap().id()).collect();
+        let pids = |indexes: &[usize]| indexes.iter().map(|host| hosts.nodes[*host].as_ref().unwrap().id()).collect();
         let ports = Ports { plain, tls, logged: plain };
         tools.push(Tool { name: NEAR, path: "/near", ports, pids: pids(&[EDGE]) });
         tools.push(Tool { name: FAR, path: "/far", ports, pids: pids(&[EDGE, RELAY, WEB]) });
-        let site = Self { tools, certificate: made.cert.der().clone(), h2load, edge, _processes: processes, hosts };
+        let site =
+            Self { tools, certificate: certified_key.cert.der().clone(), h2load, edge, _processes: processes, hosts };
         site.wait_for_answers()?;
         Ok(site)
     }

@@ -78,8 +78,8 @@ fn report_costs(name: &str, load: Load, rounds: &[Round], report: &mut Report) {
     let mut table =
         Table::new(["", "CPU s/GB", "CPU ms/s per subscription", "CPU ms per join", "KiB per subscription"]);
     let mut data = json!({ "load": load });
-    let mut row = |tool: &str, of: fn(&Round) -> Cost| {
-        let cost = Cost::median(&rounds.iter().map(of).collect::<Vec<_>>());
+    let mut row = |tool: &str, cost_in: fn(&Round) -> Cost| {
+        let cost = Cost::median(&rounds.iter().map(cost_in).collect::<Vec<_>>());
         table.row([
             tool.replace('_', " "),
             format!("{:.1}", cost.cpu_seconds_per_gb),

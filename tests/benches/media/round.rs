@@ -29,12 +29,12 @@ pub(crate) struct Cost {
 
 impl Cost {
     pub(crate) fn median(all: &[Self]) -> Self {
-        let of = |field: fn(&Self) -> f64| median(&all.iter().map(field).collect::<Vec<_>>());
+        let median_for = |field: fn(&Self) -> f64| median(&all.iter().map(field).collect::<Vec<_>>());
         Self {
-            cpu_seconds_per_gb: of(|round| round.cpu_seconds_per_gb),
-            cpu_ms_per_subscription_second: of(|round| round.cpu_ms_per_subscription_second),
-            cpu_ms_per_join: of(|round| round.cpu_ms_per_join),
-            kib_per_subscription: of(|round| round.kib_per_subscription),
+            cpu_seconds_per_gb: median_for(|round| round.cpu_seconds_per_gb),
+            cpu_ms_per_subscription_second: median_for(|round| round.cpu_ms_per_subscription_second),
+            cpu_ms_per_join: median_for(|round| round.cpu_ms_per_join),
+            kib_per_subscription: median_for(|round| round.kib_per_subscription),
         }
     }
 }

@@ -52,14 +52,14 @@ fn dashboard_queries() -> Vec<Query> {
     let dashboard = dashboard();
     let text = |value: &Value| value.as_str().unwrap_or_default().replace("$__rate_interval", "1m");
     let targets = items(&dashboard["panels"]).flat_map(|panel| items(&panel["targets"]));
-    let of_panels =
+    let panel_queries =
         targets.map(|target| Query { expression: text(&target["expr"]), template: text(&target["legendFormat"]) });
-    let of_variables = items(&dashboard["templating"]["list"]).filter_map(|variable| {
+    let variable_queries = items(&dashboard["templating"]["list"]).filter_map(|variable| {
         let call = variable["query"].as_str()?.strip_prefix("label_values(")?.strip_suffix(')')?;
         let (expression, label) = call.rsplit_once(", ")?;
         Some(Query { expression: expression.to_owned(), template: format!("{{{{{label}}}}}") })
     });
-    of_panels.chain(of_variables).collect()
+    panel_queries.chain(variable_queries).collect()
 }
 
 /// The labels of the series with this name, or `None` if Postroad has no such series.

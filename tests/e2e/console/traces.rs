@@ -24,9 +24,9 @@ fn steps(page: &Value) -> Vec<(String, String, String)> {
 pub(super) fn followed(fleet: &DemoFleet, console: &str) -> String {
     let port = ports::free_port();
     let from = format!("web=127.0.0.1:{port}");
-    let made = fleet.run("control-2", &["link", "add", "spare", "--from", &from, "--to", "db=127.0.0.1:9"]);
+    let output = fleet.run("control-2", &["link", "add", "spare", "--from", &from, "--to", "db=127.0.0.1:9"]);
     let trace =
-        made["trace"].as_str().unwrap_or_else(|| panic!("a change should return its trace id: {made}")).to_owned();
+        output["trace"].as_str().unwrap_or_else(|| panic!("a change should return its trace id: {output}")).to_owned();
     let wanted = [
         ("control-2", "api", "POST /api/links"),
         ("web", "node/self", "snapshot"),
@@ -38,7 +38,9 @@ pub(super) fn followed(fleet: &DemoFleet, console: &str) -> String {
         page = json(console, &format!("/trace/{trace}"));
         let steps = steps(&page);
         let all_arrived = wanted.iter().all(|(node, place, kind)| {
-            steps.iter().any(|(of, at, what)| (of.as_str(), at.as_str(), what.as_str()) == (*node, *place, *kind))
+            steps.iter().any(|(step_node, step_place, what)| {
+                (step_node.as_str(), step_place.as_str(), what.as_str()) == (*node, *place, *kind)
+            })
         });
         // Each control node eventually applies the change.
         all_arrived

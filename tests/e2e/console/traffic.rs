@@ -69,8 +69,8 @@ impl Traffic {
             format!("link add broken --from web={broken} --to db={target}"),
             format!("link add site --from web=http://a.test/<b> --to db={target}"),
         ] {
-            let made = fleet.run("control-2", &line.split(' ').collect::<Vec<_>>());
-            assert!(made["error"].is_null(), "{made}");
+            let output = fleet.run("control-2", &line.split(' ').collect::<Vec<_>>());
+            assert!(output["error"].is_null(), "{output}");
         }
         Self { broken, target, _databases: databases }
     }

@@ -77,9 +77,9 @@ pub(super) fn rebalanced(fleet: &DemoFleet) {
     let mut flows = Vec::new();
     for (link, node) in [("two", "par"), ("three", "ams")] {
         let port = ports::free_port();
-        let made =
+        let output =
             fleet.run("control-2", &["link", "add", link, "--from", &format!("{node}=127.0.0.1:{port}"), "--to", &to]);
-        assert!(made["error"].is_null(), "{made}");
+        assert!(output["error"].is_null(), "{output}");
         for _ in 0..6 {
             let mut flow = None;
             eventually("the link listens", || {

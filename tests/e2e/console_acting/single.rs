@@ -183,7 +183,7 @@ fn other_machines_need_a_token_and_tls_to_read() {
     assert!(!good && text.contains("CONSOLE_NO_TLS") && text.contains("console.certificate"), "{text}");
     let certificate = single.path("console.pem");
     let key = single.path("console.key");
-    let made = run(Command::new("openssl").args([
+    let output = run(Command::new("openssl").args([
         "req",
         "-x509",
         "-newkey",
@@ -200,7 +200,7 @@ fn other_machines_need_a_token_and_tls_to_read() {
         "-out",
         &certificate,
     ]));
-    assert!(made.0, "{}", made.1);
+    assert!(output.0, "{}", output.1);
     // A private key that other users can read is rejected.
     let mode = |mode: u32| {
         use std::os::unix::fs::PermissionsExt as _;
@@ -217,8 +217,8 @@ fn other_machines_need_a_token_and_tls_to_read() {
     assert!(!good && text.contains("CONSOLE_KEY_EXPOSED"), "{text}");
     mode(0o600);
     let token = |name: &str, role: &str| {
-        let made = single.run("127.0.0.1:0", &["console", "--make-token", name, "--role", role]);
-        made["data"]["token"].as_str().unwrap_or_else(|| panic!("{made}")).to_owned()
+        let output = single.run("127.0.0.1:0", &["console", "--make-token", name, "--role", role]);
+        output["data"]["token"].as_str().unwrap_or_else(|| panic!("{output}")).to_owned()
     };
     let reads = token("ann", "read");
     let acts = token("bob", "act");

@@ -151,10 +151,12 @@ fn addresses(tour: &Tour, found: &mut Lines) {
         let address = tour.fill(&format!("{{{port}}}"));
         let Ok(tcp) = TcpStream::connect(&address) else { continue };
         tcp.set_read_timeout(Some(PATIENCE)).unwrap();
-        let answer = http::ask(tcp, &address, method, &tour.fill(path), "").unwrap();
-        if !matches!(answer.word(1), "400" | "404" | "405") {
-            found
-                .add(&name, format!("{} {}", answer.word(1), answer.header("content-type").split(';').next().unwrap()));
+        let response = http::ask(tcp, &address, method, &tour.fill(path), "").unwrap();
+        if !matches!(response.word(1), "400" | "404" | "405") {
+            found.add(
+                &name,
+                format!("{} {}", response.word(1), response.header("content-type").split(';').next().unwrap()),
+            );
         }
     }
 }

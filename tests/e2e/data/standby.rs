@@ -87,8 +87,8 @@ fn node_restarts_after_receiving_copy_in_its_data_directory() {
     let hosts = fleet.hosts();
     let mounts = hosts.path("data-2/mounts");
     let files = mounts.join("app/project/files");
-    let of_standby = hosts.path("data-2");
-    fleet.env.engine(1).run(&format!("mount --bind /srv {}; mkdir -p {}", of_standby.display(), files.display()));
+    let standby_path = hosts.path("data-2");
+    fleet.env.engine(1).run(&format!("mount --bind /srv {}; mkdir -p {}", standby_path.display(), files.display()));
     let flags = format!("--data-in {} --on fra-1 --on par-1 --max-pause 20", files.display());
     hosts.cli(0, &format!("workload add app --run {} {flags}", fleet.program("app", IDLE))).done();
     hosts.until(0, "workload data app", |data| data["copy"].is_object());

@@ -86,7 +86,7 @@ fn a_key_is_installed_and_revoked_on_every_host_or_the_command_fails() {
     fs::create_dir(home.join("ams-1/.ssh")).unwrap();
     symlink("../keys", home.join("ams-1/.ssh/authorized_keys")).unwrap();
     fs::create_dir(home.join("fra-1")).unwrap();
-    let made = home.join("fra-1/.ssh/authorized_keys");
+    let new_file = home.join("fra-1/.ssh/authorized_keys");
     let read = |path: &Path| fs::read_to_string(path).unwrap();
 
     let output = expect(home, "--workload blog --install", 4, &["failed", "installed", "installed"]);
@@ -97,8 +97,8 @@ fn a_key_is_installed_and_revoked_on_every_host_or_the_command_fails() {
     assert_eq!(output["data"]["controls_without_login"], json!([]), "{output}");
     let line = format!("restrict,command=\"postroad connect --key ci --workload shop\" {KEY} ci\n");
     assert_eq!(read(&linked), format!("{BEFORE}\n{line}"));
-    assert_eq!(read(&made), line);
-    assert_eq!([mode(&linked), mode(&made), mode(&home.join("fra-1/.ssh"))], [0o640, 0o600, 0o700]);
+    assert_eq!(read(&new_file), line);
+    assert_eq!([mode(&linked), mode(&new_file), mode(&home.join("fra-1/.ssh"))], [0o640, 0o600, 0o700]);
 
     // The control node is not in the context.
     save_context(home, &["fra-1"]);

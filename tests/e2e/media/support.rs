@@ -109,17 +109,20 @@ pub(crate) struct MediaSite {
 impl MediaSite {
     pub(crate) fn new() -> Self {
         let hosts = Hosts::new(2);
-        let made = rcgen::generate_simple_self_signed(["localhost".to_owned()]).unwrap();
-        for (file, of, bytes) in [
-            ("certificate", "CERTIFICATE", made.cert.der().to_vec()),
-            ("key", "PRIVATE KEY", made.signing_key.serialize_der()),
+        let certified_key = rcgen::generate_simple_self_signed(["localhost".to_owned()]).unwrap();
+        for (file, label, bytes) in [
+            ("certificate", "CERTIFICATE", certified_key.cert.der().to_vec()),
+            ("key", "PRIVATE KEY", certified_key.signing_key.serialize_der()),
         ] {
             let lines: Vec<_> = bytes.chunks(48).map(|line| BASE64.encode(line)).collect();
-            fs::write(hosts.path(file), format!("-----BEGIN {of}-----\n{}\n-----END {of}-----\n", lines.join("\n")))
-                .unwrap();
+            fs::write(
+                hosts.path(file),
+                format!("-----BEGIN {label}-----\n{}\n-----END {label}-----\n", lines.join("\n")),
+            )
+            .unwrap();
             fs::set_permissions(hosts.path(file), fs::Permissions::from_mode(0o600)).unwrap();
         }
-        let fingerprint = HEXLOWER.encode(&postroad_trust::sha256(&[made.cert.der()]));
+        let fingerprint = HEXLOWER.encode(&postroad_trust::sha256(&[certified_key.cert.der()]));
         Self { hosts, fingerprint, port: free_port(), relay_ports: [free_port(), free_port()], admin: free_port() }
     }
 

@@ -46,7 +46,7 @@ fn minisign_verifies_our_signature_and_signs_with_our_key() {
     let key = hosts.path("release.key");
     let passphrase = hosts.path("passphrase");
     let keygen = format!("update keygen {} --passphrase-file {}", key.display(), passphrase.display());
-    let made = hosts.cli(0, &keygen).done();
+    let generated = hosts.cli(0, &keygen).done();
     let secret = fs::read(&key).unwrap();
     assert_eq!(fs::metadata(&key).unwrap().permissions().mode() & 0o777, 0o600);
     hosts.cli(0, &keygen).failed(3, "SIGNING_KEY_EXISTS");
@@ -54,12 +54,12 @@ fn minisign_verifies_our_signature_and_signs_with_our_key() {
 
     let sign = format!("update sign {} --key {} --passphrase-file", archive.display(), key.display());
     hosts.cli(0, &format!("{sign} {}", hosts.path("script").display())).failed(1, "SIGNING_KEY_UNUSABLE");
-    assert_eq!(hosts.cli(0, &format!("{sign} {}", passphrase.display())).done()["key"], made["key"]);
+    assert_eq!(hosts.cli(0, &format!("{sign} {}", passphrase.display())).done()["key"], generated["key"]);
     let output = minisign(&hosts, &format!("-V -H -p release.pub -m {}", archive.display()), "");
     assert!(output.contains(&format!("Trusted comment: postroad 0.4.0 for {ARCH}")), "{output}");
 
     minisign(&hosts, &format!("-S -s release.key -m {}", archive.display()), "four random words\n");
-    assert_eq!(verify(&hosts, &[made["public_key"].as_str().unwrap()], &archive).done()["key"], made["key"]);
+    assert_eq!(verify(&hosts, &[generated["public_key"].as_str().unwrap()], &archive).done()["key"], generated["key"]);
 }
 
 #[test]
@@ -109,8 +109,8 @@ fn each_archive_or_signature_defect_has_distinct_error() {
 
     let signature = key.sign(&archive);
     verify(&hosts, &trusted, &archive).done();
-    let of_another_file = key.sign(&hosts.path("script"));
-    for wrong in [&signature.replace("a test", "a lie"), &signature[..signature.len() - 41], &of_another_file] {
+    let other_signature = key.sign(&hosts.path("script"));
+    for wrong in [&signature.replace("a test", "a lie"), &signature[..signature.len() - 41], &other_signature] {
         fs::write(&beside, wrong).unwrap();
         refused("RELEASE_SIGNATURE_INVALID");
     }

@@ -53,8 +53,8 @@ impl Laptop {
         let path = |name: &str| home.path().join(name);
         let at = home.path().display();
         let key = |name: &str| {
-            let made = Command::new(&keygen).args(["-q", "-t", "ed25519", "-N", "", "-f"]).arg(path(name)).status();
-            assert!(made.unwrap().success());
+            let status = Command::new(&keygen).args(["-q", "-t", "ed25519", "-N", "", "-f"]).arg(path(name)).status();
+            assert!(status.unwrap().success());
             fs::read_to_string(path(&format!("{name}.pub"))).unwrap()
         };
         let mut config = String::new();

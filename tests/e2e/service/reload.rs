@@ -20,9 +20,9 @@ fn sighup_replaces_the_worker_only_for_keys_that_need_it() {
     let mut hosts = Hosts::new(1);
     let [certificate, key, orders] = ["console.pem", "console.key", "orders.toml"].map(|name| hosts.path(name));
     let renew = || {
-        let made = super::certificate();
-        fs::write(&certificate, made.0).unwrap();
-        fs::write(&key, made.1).unwrap();
+        let renewed = super::certificate();
+        fs::write(&certificate, renewed.0).unwrap();
+        fs::write(&key, renewed.1).unwrap();
         fs::set_permissions(&key, Permissions::from_mode(0o600)).unwrap();
     };
     renew();
@@ -39,12 +39,12 @@ fn sighup_replaces_the_worker_only_for_keys_that_need_it() {
     hosts.init_cluster();
     let node = hosts.supervisor(0);
     let first = hosts.worker(0);
-    let reload = |more: &str, expected: &str, patience: Duration| {
+    let reload = |more: &str, expected: &str, timeout: Duration| {
         hosts.configure(0, &format!("{config}{more}"));
         kill_process(node, Signal::HUP).unwrap();
         let began = Instant::now();
         while !hosts.log(0).contains(expected) {
-            assert!(began.elapsed() < patience, "{expected}: {}", hosts.log(0));
+            assert!(began.elapsed() < timeout, "{expected}: {}", hosts.log(0));
             sleep(Duration::from_millis(20));
         }
     };

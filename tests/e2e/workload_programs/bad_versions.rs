@@ -265,7 +265,7 @@ fn unrelated_listener_gets_no_connections_meant_for_strict_replica() {
     // With a TCP health check, a strict replica receives connections as soon as it starts.
     hosts.cli(0, "workload set api --port 8081 --health= --detach").done();
     hosts.until(0, "workload show api", |api| api["status"]["reason"].to_string().contains("another program"));
-    let _visitor = networks.on(0, || TcpStream::connect("127.0.0.1:9000").unwrap());
+    let _client = networks.on(0, || TcpStream::connect("127.0.0.1:9000").unwrap());
     hosts.cli(0, "workload stop api").done();
     assert_eq!(stranger.accept().unwrap_err().kind(), ErrorKind::WouldBlock);
 }

@@ -27,8 +27,8 @@ pub fn seeds() -> Vec<Vec<u8>> {
         &[FORGED + 1, 16, 0, b'.', 0, 17, 0, b'.', 0, 18, 0, b'/', 0],
         &[FORGED + 2, 30, 0, 0, 2],
     ];
-    let count = u8::try_from(RECORDING.moments.len()).expect("the number of crash points should fit in a byte");
-    (0..count).flat_map(|moment| damages.map(|damage| [&[moment][..], damage].concat())).collect()
+    let count = u8::try_from(RECORDING.snapshots.len()).expect("the number of crash points should fit in a byte");
+    (0..count).flat_map(|crash_point| damages.map(|damage| [&[crash_point][..], damage].concat())).collect()
 }
 
 fn forged(mut journal: &[u8], number: usize, edits: &[u8]) -> Vec<u8> {
@@ -44,11 +44,11 @@ fn forged(mut journal: &[u8], number: usize, edits: &[u8]) -> Vec<u8> {
 }
 
 pub fn run(data: &[u8]) {
-    let [moment, damage, edits @ ..] = data else { return };
+    let [crash_point, damage, edits @ ..] = data else { return };
     let damage = *damage % DAMAGES;
     let is_forged = damage >= FORGED;
     let story = &*RECORDING;
-    let mut disk = story.moments[usize::from(*moment) % story.moments.len()].clone();
+    let mut disk = story.snapshots[usize::from(*crash_point) % story.snapshots.len()].clone();
     let name = if damage == BLOCKS { "blocks" } else { "journal" };
     let file = disk
         .find(OWN, name.as_bytes())

@@ -40,12 +40,13 @@ pub fn requests() -> Vec<Vec<u8>> {
 /// Responds to the data under each size limit.
 pub fn run(data: &[u8]) {
     thread_local!(static ZONE: Zone = zone());
-    for (room, bytes_max) in [(Room::Udp, UDP_BYTES_MAX), (Room::Question, UDP_BYTES_MAX), (Room::Tcp, u16::MAX)] {
-        let Some(answer) = ZONE.with(|zone| zone.answer(data, room)) else { continue };
-        assert!(answer.len() <= usize::from(bytes_max), "{} bytes for {room:?}", answer.len());
-        assert_eq!(answer[..2], data[..2], "the response should have the request's id");
-        let read = Message::from_vec(&answer).expect("the response should parse");
+    for (size_limit, bytes_max) in [(Room::Udp, UDP_BYTES_MAX), (Room::Question, UDP_BYTES_MAX), (Room::Tcp, u16::MAX)]
+    {
+        let Some(response) = ZONE.with(|zone| zone.answer(data, size_limit)) else { continue };
+        assert!(response.len() <= usize::from(bytes_max), "{} bytes for {size_limit:?}", response.len());
+        assert_eq!(response[..2], data[..2], "the response should have the request's id");
+        let read = Message::from_vec(&response).expect("the response should parse");
         assert_eq!(read.metadata.message_type, MessageType::Response);
-        assert!(room != Room::Question || read.answers.is_empty() && answer.len() <= data.len() + 23);
+        assert!(size_limit != Room::Question || read.answers.is_empty() && response.len() <= data.len() + 23);
     }
 }

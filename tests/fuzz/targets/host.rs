@@ -56,7 +56,7 @@ pub(crate) struct Machine {
     /// Whether the port had to reject a path that goes through a symbolic link or a file.
     pub(crate) has_refused_path: bool,
     /// If set, collects every state of the disk in which a journal exists.
-    pub(crate) moments: Option<Vec<Disk>>,
+    pub(crate) snapshots: Option<Vec<Disk>>,
 }
 
 /// Replaces the simulation's `SimDataHost`. It has the same type name and methods, so that [`SimFiles`] compiles
@@ -66,7 +66,7 @@ pub(crate) struct SimDataHost(Arc<Mutex<Machine>>);
 
 impl SimDataHost {
     pub(crate) fn new(disk: Disk) -> Self {
-        Self(Arc::new(Mutex::new(Machine { disk, has_written_data: false, has_refused_path: false, moments: None })))
+        Self(Arc::new(Mutex::new(Machine { disk, has_written_data: false, has_refused_path: false, snapshots: None })))
     }
 
     pub(crate) fn lock(&self) -> MutexGuard<'_, Machine> {
@@ -100,7 +100,7 @@ impl SimDataHost {
 
     pub(crate) fn call<T>(&self, call: impl FnOnce(&mut Disk) -> io::Result<T>) -> io::Result<T> {
         let mut machine = self.lock();
-        let Machine { disk, has_refused_path, moments, .. } = &mut *machine;
+        let Machine { disk, has_refused_path, snapshots, .. } = &mut *machine;
         disk.now += 1;
         let changes = disk.changes;
         let result = call(disk);
@@ -112,11 +112,11 @@ impl SimDataHost {
             );
             *has_refused_path |= error.kind() == io::ErrorKind::NotADirectory;
         }
-        if let Some(moments) = moments
+        if let Some(snapshots) = snapshots
             && disk.changes > changes
             && disk.find(OWN, b"journal").is_ok()
         {
-            moments.push(disk.clone());
+            snapshots.push(disk.clone());
         }
         result
     }

@@ -244,11 +244,11 @@ async fn at_a_node(data: &[u8]) {
     let (got_packets, got_bytes) = drain(&*socket, &known).await;
     // Responses to probes go back to their sender, and have the same length as the probe.
     let sent = kernel.sent.lock().unwrap();
-    let (answers, answer_bytes) = sent.iter().fold((0, 0), |(count, sum), (to, _, payload)| {
+    let (responses, response_bytes) = sent.iter().fold((0, 0), |(count, sum), (to, _, payload)| {
         assert!(*to == address(1) || *to == address(2));
         (count + 1, sum + payload.len())
     });
-    assert!(got_packets + answers <= packets && got_bytes + answer_bytes <= bytes);
+    assert!(got_packets + responses <= packets && got_bytes + response_bytes <= bytes);
 }
 
 /// Uses the data both as a single packet and as a sequence of kernel buffers.

@@ -55,8 +55,8 @@ impl AsyncRead for ChunkedStream<'_> {
 /// The client address, and the number of bytes that the ingress consumed.
 async fn read_at_ingress(bytes: &[u8], size: usize) -> (Result<IpAddr, ProxyHeaderError>, usize) {
     let mut pieces = ChunkedStream { bytes, size, taken: 0 };
-    let visitor = read_client_address(&mut pieces, BALANCER).await;
-    (visitor, pieces.taken)
+    let client = read_client_address(&mut pieces, BALANCER).await;
+    (client, pieces.taken)
 }
 
 /// Checks that both header versions yield the client's address, and that the ingress consumes no byte of the request
@@ -76,15 +76,15 @@ async fn check_ingress(header: Header, data: &[u8], size: usize) {
         inputs.push(edited(&with_request, data));
     }
     for bytes in inputs {
-        let (visitor, taken) = read_at_ingress(&bytes, size).await;
-        assert_eq!((visitor, taken), read_at_ingress(&bytes, usize::MAX).await, "{bytes:02x?}");
+        let (client, taken) = read_at_ingress(&bytes, size).await;
+        assert_eq!((client, taken), read_at_ingress(&bytes, usize::MAX).await, "{bytes:02x?}");
         if bytes.starts_with(b"PROXY ") {
             assert!(taken <= 107, "the line exceeds the protocol's maximum length");
-            assert!(visitor.is_err() || memchr::memchr(b'\n', &bytes) == Some(taken - 1), "{bytes:02x?}");
+            assert!(client.is_err() || memchr::memchr(b'\n', &bytes) == Some(taken - 1), "{bytes:02x?}");
         } else {
             let (parsed, length) = read(&bytes, usize::MAX);
             let expected = parsed.and_then(Result::ok).map(|parsed| (parsed.client(BALANCER).ip(), length));
-            assert_eq!(visitor.ok().map(|address| (address, taken)), expected, "{bytes:02x?}");
+            assert_eq!(client.ok().map(|address| (address, taken)), expected, "{bytes:02x?}");
         }
     }
 }

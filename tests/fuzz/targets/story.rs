@@ -29,7 +29,7 @@ pub(crate) struct Recording {
     /// The owner's files at each of the two copies.
     pub(crate) generations: [FileTree; 2],
     /// The standby's disk after each change, for as long as the later copy's journal exists.
-    pub(crate) moments: Vec<Disk>,
+    pub(crate) snapshots: Vec<Disk>,
     /// The owner's disk at the end.
     pub(crate) owner: Disk,
 }
@@ -99,9 +99,9 @@ pub(crate) async fn run_exchange(owner: &SimDataHost, call: Call, standby: &SimD
     let (from_owner, to_owner) = split(near_tap);
     let (from_standby, to_standby) = split(far_tap);
     let asks = Box::pin(call.make(owner, &mut near));
-    let answers = Box::pin(Call::Receive.make(standby, &mut far));
+    let receives = Box::pin(Call::Receive.make(standby, &mut far));
     let (asked, answered, owner_heard, standby_heard) =
-        tokio::join!(biased; asks, answers, tap(from_standby, to_owner), tap(from_owner, to_standby));
+        tokio::join!(biased; asks, receives, tap(from_standby, to_owner), tap(from_owner, to_standby));
     assert_eq!((asked, answered), (Ok(()), Ok(())));
     [
         RecordedSide { call, disk: owners_disk, heard: owner_heard.expect("both ends should be open") },
@@ -154,8 +154,8 @@ async fn record_exchanges() -> Recording {
     sides.extend(run_exchange(&restored, Call::Restore, &standby).await);
     assert_eq!(file_tree(&restored.disk()), first);
 
-    standby.lock().moments = Some(Vec::new());
+    standby.lock().snapshots = Some(Vec::new());
     sides.extend(run_exchange(&owner, Call::Send, &standby).await);
-    let moments = standby.lock().moments.take().expect("recording was enabled above");
-    Recording { sides, generations: [first, file_tree(&owner.disk())], moments, owner: owner.disk() }
+    let snapshots = standby.lock().snapshots.take().expect("recording was enabled above");
+    Recording { sides, generations: [first, file_tree(&owner.disk())], snapshots, owner: owner.disk() }
 }

@@ -217,7 +217,7 @@ fn the_snapshots_of_another_cluster_are_neither_expired_nor_the_latest() {
 
     let list = site.hosts().cli(0, "workload restore app").done();
     let (foreign, own): (Vec<_>, Vec<_>) =
-        list["moments"].as_array().unwrap().iter().partition(|moment| moment["is_foreign"] == true);
+        list["moments"].as_array().unwrap().iter().partition(|point| point["is_foreign"] == true);
     assert_eq!([foreign.len(), own.len()], [4, 4], "{list}");
     site.assert_healthy_and_restorable();
 }

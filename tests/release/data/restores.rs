@@ -133,7 +133,7 @@ fn restore_completes_and_can_be_undone_after_power_loss_at_any_step() {
     let earlier = owner.sums();
     owner.await_start_on(&earlier);
     // The first copy keeps its ID when it becomes an earlier copy.
-    let moment = await_restore_point(&owner.env.hosts, "app", "newest-copy");
+    let restore_point = await_restore_point(&owner.env.hosts, "app", "newest-copy");
     owner.env.engine(OWNER).run(FILL);
     let later = owner.sums();
 
@@ -147,7 +147,7 @@ fn restore_completes_and_can_be_undone_after_power_loss_at_any_step() {
         Step::Restored,
     ] {
         println!("{step:?}");
-        let line = format!("workload restore app --at {moment} --yes");
+        let line = format!("workload restore app --at {restore_point} --yes");
         let restoring = owner.await_step(step, || owner.env.hosts.begin(0, &line));
         disk::cut_power(&mut owner.env, OWNER);
         owner.env.power_on(OWNER);

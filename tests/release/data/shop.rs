@@ -88,7 +88,7 @@ impl Shop {
     /// Drops the table, waits until the standby has that change, and restores a restore point whose newest order is in
     /// the range `newest`.
     #[track_caller]
-    fn drop_table_and_restore(&self, moment: &str, newest: RangeInclusive<u64>) {
+    fn drop_table_and_restore(&self, restore_point: &str, newest: RangeInclusive<u64>) {
         self.await_log_growth();
         // The engine cannot run a command in an adopted container while that container is paused.
         let line = "workload exec shop --service web -- python3 /shop.py drop";
@@ -100,7 +100,7 @@ impl Shop {
         }
 
         let lines = self.log().len();
-        self.cli(&format!("workload restore shop --at {moment} --yes"));
+        self.cli(&format!("workload restore shop --at {restore_point} --yes"));
         self.await_log_growth();
         let found = self.log().swap_remove(lines);
         assert_eq!(found["lacking"], json!([]), "rows are missing their uploads: {found}");

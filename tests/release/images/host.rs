@@ -166,11 +166,11 @@ impl ImagePeers for Peers {
 
 async fn carry(near: DuplexStream, far: DuplexStream, sent: Arc<AtomicUsize>, altered_byte: Option<usize>) {
     let (mut requests, mut to_receiver) = split(near);
-    let (mut answers, mut to_sender) = split(far);
+    let (mut responses, mut to_sender) = split(far);
     tokio::spawn(async move { copy(&mut requests, &mut to_sender).await.and(to_sender.shutdown().await) });
     let mut buffer = vec![0; BUFFER_BYTES];
     let mut position = 0;
-    while let Ok(length @ 1..) = answers.read(&mut buffer).await {
+    while let Ok(length @ 1..) = responses.read(&mut buffer).await {
         if let Some(altered) = altered_byte.filter(|altered| (position..position + length).contains(altered)) {
             buffer[altered - position] ^= 1;
         }

@@ -76,13 +76,13 @@ fn each_address_reaches_its_service_and_port_even_during_main_service_update() {
     let Some(env) = new_env(2) else { return };
     let urls = "--url http://app.test --url http://api.test#service=api --url http://v2.test#service=api#port=8000";
     add_shop(&env, urls);
-    let all_answer = || {
+    let all_respond = || {
         for host in 0..2 {
             let pages = || ["app.test", "api.test", "v2.test"].map(|name| get(&env, host, name, "/"));
             env.eventually("each address serves its page", || pages() == ["app", "api", "api v2"]);
         }
     };
-    all_answer();
+    all_respond();
     assert!(env.hosts.cli(0, "address list").done().to_string().contains(r#""service":"api""#));
     let refusal = env.hosts.cli(0, "workload set shop --url http://db.test#service=db");
     assert!(refusal.exit != 0 && refusal.text.contains("service db, which does not exist"), "{}", refusal.text);
@@ -104,7 +104,7 @@ fn each_address_reaches_its_service_and_port_even_during_main_service_update() {
     assert_ne!(pid(&env, "app"), before);
     for host in 0..2 {
         env.hosts.cli(host, "node reload").done();
-        all_answer();
+        all_respond();
     }
 }
 

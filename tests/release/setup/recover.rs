@@ -118,13 +118,13 @@ pub(super) fn lose(datacenter: &Datacenter, servers: &[&str]) {
 fn recover(datacenter: &Datacenter, flags: &str, server: &str) {
     let began = Instant::now();
     thread::scope(|scope| {
-        let visitor = scope.spawn(|| {
+        let client = scope.spawn(|| {
             until_served(datacenter, Some(server), ROWS);
             began.elapsed()
         });
         let output = datacenter.run(LAPTOP, &format!("postroad recover harbour {flags} {UNATTENDED} 2>&1"));
         let ended = began.elapsed();
-        let answered = visitor.join().unwrap();
+        let answered = client.join().unwrap();
         println!(
             "{output}\n{flags}: the site responded after {answered:.0?}, and the command finished after {ended:.0?}"
         );

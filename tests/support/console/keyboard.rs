@@ -103,10 +103,10 @@ impl Operator {
         self.assert_fits();
     }
 
-    /// Presses the button of an operation to open its form. `of` is part of the button's query string.
+    /// Presses the button of an operation to open its form. `subject` is part of the button's query string.
     #[track_caller]
-    pub fn open_form(&mut self, operation: &str, of: &str) {
-        let query = if of.is_empty() { String::new() } else { format!("[href*='={of}']") };
+    pub fn open_form(&mut self, operation: &str, subject: &str) {
+        let query = if subject.is_empty() { String::new() } else { format!("[href*='={subject}']") };
         self.keys_at(&format!("a[href^='/do/{operation}']{query}"), "\n");
         self.until("document.querySelector('dialog[open] form')");
         self.assert_fits();

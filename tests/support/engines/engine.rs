@@ -227,7 +227,7 @@ impl Engine {
     pub fn api(&self, method: &str, path: &str, body: &Value) -> (u16, Value) {
         let body = if body.is_null() { String::new() } else { body.to_string() };
         match self.send(method, path, body.as_bytes()).and_then(Request::answer) {
-            Ok(answer) => answer,
+            Ok(response) => response,
             Err(error) => panic!("{method} {path} on host {}: {error}\n{}", self.host, self.log()),
         }
     }
@@ -235,21 +235,21 @@ impl Engine {
     /// The `docker inspect` output for a container, or null if it does not exist.
     #[track_caller]
     pub fn inspect(&self, container: &str) -> Value {
-        let (status, answer) = self.api("GET", &format!("/containers/{container}/json"), &Value::Null);
+        let (status, response) = self.api("GET", &format!("/containers/{container}/json"), &Value::Null);
         // Podman returns 500 for a container that it is currently removing.
         assert!(
-            matches!(status, 200 | 404) || answer["cause"] == "no such container",
-            "{container}: {status} {answer}"
+            matches!(status, 200 | 404) || response["cause"] == "no such container",
+            "{container}: {status} {response}"
         );
-        if status == 200 { answer } else { Value::Null }
+        if status == 200 { response } else { Value::Null }
     }
 
     /// Lists all containers, including stopped ones.
     #[track_caller]
     pub fn containers(&self) -> Vec<Value> {
-        let (status, answer) = self.api("GET", "/containers/json?all=1", &Value::Null);
-        assert_eq!(status, 200, "{answer}");
-        answer.as_array().unwrap().clone()
+        let (status, response) = self.api("GET", "/containers/json?all=1", &Value::Null);
+        assert_eq!(status, 200, "{response}");
+        response.as_array().unwrap().clone()
     }
 
     /// The sorted names of the running containers, except for the container that holds the volumes.
@@ -265,8 +265,12 @@ impl Engine {
 
     #[track_caller]
     pub fn load(&self, image: &Image) {
-        let (status, answer) = self.send("POST", "/images/load?quiet=1", &image.archive()).unwrap().answer().unwrap();
-        assert!(status == 200 && answer.to_string().contains("Loaded image"), "{}: {status} {answer}", image.name());
+        let (status, response) = self.send("POST", "/images/load?quiet=1", &image.archive()).unwrap().answer().unwrap();
+        assert!(
+            status == 200 && response.to_string().contains("Loaded image"),
+            "{}: {status} {response}",
+            image.name()
+        );
     }
 
     /// Freezes the engine and its containerd. Connections are still accepted, and containers keep running.

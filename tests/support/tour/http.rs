@@ -72,11 +72,11 @@ impl Message {
         to.write_all([self.head.as_bytes(), self.body.as_bytes()].concat().as_slice())
     }
 
-    fn with(&self, status: u16, answer: &str) -> Exchange {
+    fn with(&self, status: u16, response: &str) -> Exchange {
         let json = |text| serde_json::from_str(text).unwrap_or_default();
         let method = self.word(0).to_owned();
         let path = self.word(1).to_owned();
-        Exchange { method, path, request: json(&self.body), status, answer: json(answer) }
+        Exchange { method, path, request: json(&self.body), status, answer: json(response) }
     }
 }
 

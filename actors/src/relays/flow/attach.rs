@@ -144,9 +144,9 @@ async fn request_attach(context: &RelaysContext, place: &FlowPlace) -> AttachRes
     let opened = Stream::open_if(&circuit.connection, &frame, std::future::pending(), tie).await;
     let Ok(mut stream) = opened else { return AttachResponse::NotYet };
     let Some((_, receive)) = stream.halves() else { return AttachResponse::NotYet };
-    let mut answer = [0];
-    if receive.read_exact(&mut answer).await.is_ok() {
-        return if answer == [ATTACHED] { AttachResponse::Attached((stream, guard)) } else { AttachResponse::Gone };
+    let mut response = [0];
+    if receive.read_exact(&mut response).await.is_ok() {
+        return if response == [ATTACHED] { AttachResponse::Attached((stream, guard)) } else { AttachResponse::Gone };
     }
     match receive.received_reset().await {
         Ok(Some(code)) if ResetCode::from_number(code.into_inner()).allows_retry() => AttachResponse::NotYet,

@@ -180,9 +180,9 @@ impl AsyncWrite for Bridge {
     fn poll_write(self: Pin<&mut Self>, context: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
         match &mut *lock(&self.0) {
             Mode::Direct(direct) => {
-                let room = direct.credit().map_or(usize::MAX, |credit| credit.room(Carrier::Circuit));
+                let available_bytes = direct.credit().map_or(usize::MAX, |credit| credit.room(Carrier::Circuit));
                 let (send, _) = direct.stream.halves().ok_or(io::ErrorKind::NotConnected)?;
-                if room == 0 {
+                if available_bytes == 0 {
                     // A stopped or lost stream gets no more credit, so fall through to a write, which returns the
                     // error.
                     let stopped = direct.stopped.get_or_insert_with(|| {
@@ -194,7 +194,7 @@ impl AsyncWrite for Bridge {
                     }
                     direct.stopped = None;
                 }
-                let allowed = &bytes[..bytes.len().min(room.max(1))];
+                let allowed = &bytes[..bytes.len().min(available_bytes.max(1))];
                 let polled = AsyncWrite::poll_write(Pin::new(send), context, allowed);
                 let written = ready!(direct.note_waiting(1, context, polled))?;
                 direct.position.sent += written as u64;

@@ -54,11 +54,11 @@ mod tests {
             let clock = TestClock::default();
             let start = Instant::now();
             let timeout = PingTimeout::new(Duration::from_secs(before));
-            let answer_comes = async {
+            let response_arrives = async {
                 sleep(Duration::from_secs(2)).await;
                 timeout.set(Duration::from_secs(meanwhile));
             };
-            tokio::join!(timeout.passed(&clock, || Duration::from_secs(grace)), answer_comes);
+            tokio::join!(timeout.passed(&clock, || Duration::from_secs(grace)), response_arrives);
             assert_eq!(start.elapsed(), Duration::from_secs(lasts), "{before} s, then {meanwhile} s");
         }
     }

@@ -60,8 +60,8 @@ impl TaskRunner {
         self.announce(ErrandState::Uploading);
         let taken = self.runner.workloads.node.wall();
         let content = self.content(false, taken);
-        let made = opened.store.back_up(opened.repository.clone(), content).await?;
-        self.finish(&opened, made).await
+        let backup = opened.store.back_up(opened.repository.clone(), content).await?;
+        self.finish(&opened, backup).await
     }
 
     fn content(&self, is_staged: bool, taken: WallTime) -> BackupContent {
@@ -69,17 +69,17 @@ impl TaskRunner {
     }
 
     /// Verifies the repository and applies the retention. This holds no lock on the files, so copies continue.
-    async fn finish(&self, opened: &OpenRepository, made: MadeBackup) -> BackupResult {
+    async fn finish(&self, opened: &OpenRepository, backup: MadeBackup) -> BackupResult {
         if opened.maintenance.is_some() {
             self.announce(ErrandState::Checking);
         }
-        Box::pin(opened.finish(made)).await
+        Box::pin(opened.finish(backup)).await
     }
 
     fn end_backup(&self, result: BackupResult) -> ErrandState {
         let workload = &self.runner.workload;
         match &result {
-            Ok(made) => tracing::info!(%workload, snapshot = made.snapshot, "workload backup completed"),
+            Ok(backup) => tracing::info!(%workload, snapshot = backup.snapshot, "workload backup completed"),
             Err(error) => tracing::warn!(%workload, reason = error.reason, "workload backup failed"),
         }
         ErrandState::BackedUp(result)
@@ -158,8 +158,8 @@ impl TaskRunner {
         })?;
         self.announce(ErrandState::Uploading);
         let content = self.content(true, taken);
-        let made = opened.store.back_up(opened.repository.clone(), content).await?;
-        self.finish(&opened, made).await
+        let backup = opened.store.back_up(opened.repository.clone(), content).await?;
+        self.finish(&opened, backup).await
     }
 
     /// Copies the data into the scratch directory, and returns the point in time that the copy represents.
@@ -195,12 +195,12 @@ impl TaskRunner {
         }
         opened.repair_if_requested().await?;
         self.announce(ErrandState::Uploading);
-        let made = if opened.is_new {
+        let result = if opened.is_new {
             self.upload_first_copy(&opened, &open.files).await
         } else {
             self.upload_copy(&opened, &open.files).await
         };
-        self.finish(&opened, made?).await
+        self.finish(&opened, result?).await
     }
 
     /// Uploads the first backup, which may take hours, without blocking new copies for that long.
@@ -212,7 +212,7 @@ impl TaskRunner {
         let copy_every = workloads.data_view(&self.runner.workload).map_or(Duration::ZERO, |view| view.copy_every);
         tokio::select! {
             biased;
-            made = Box::pin(self.upload_copy(opened, files)) => return made,
+            result = Box::pin(self.upload_copy(opened, files)) => return result,
             () = sleep(&*workloads.node.clock, copy_every) => {}
         }
         opened.store.warm_up(opened.repository.clone(), self.wanted(DataPurpose::Inspect)).await?;
@@ -225,14 +225,14 @@ impl TaskRunner {
         let mut site = self.runner.lock_site().await;
         let before = site.check_files(files).await.map_err(|error| backup_source(&error))?;
         let content = self.content(false, before.copy.taken);
-        let made = store.back_up(repository.clone(), content).await?;
+        let backup = store.back_up(repository.clone(), content).await?;
         let after = site.check_files(files).await;
         drop(site);
         if after != Ok(before) {
-            store.forget(repository.clone(), made.snapshot).await?;
+            store.forget(repository.clone(), backup.snapshot).await?;
             let reason = "something has changed the standby's copy during the backup";
             return Err(BackupError::new(BackupCause::Data, reason));
         }
-        Ok(made)
+        Ok(backup)
     }
 }

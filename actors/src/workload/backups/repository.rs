@@ -22,8 +22,8 @@ pub(in crate::workload) struct OpenRepository {
     pub(in crate::workload) maintenance: Option<Maintenance>,
 }
 
-fn add_warning(made: &mut MadeBackup, warning: &str) {
-    made.warning = Some(match made.warning.take() {
+fn add_warning(backup: &mut MadeBackup, warning: &str) {
+    backup.warning = Some(match backup.warning.take() {
         Some(earlier) => format!("{earlier}; {warning}"),
         None => warning.to_owned(),
     });
@@ -49,50 +49,50 @@ impl OpenRepository {
     }
 
     /// Checks the repository after an upload, and then removes old snapshots.
-    pub(in crate::workload) async fn finish(&self, mut made: MadeBackup) -> BackupResult {
+    pub(in crate::workload) async fn finish(&self, mut backup: MadeBackup) -> BackupResult {
         let part = match &self.maintenance {
             Some(maintenance) => maintenance.part,
-            None => DataPart::in_rotation(made.taken.0 / DAY_MS, None),
+            None => DataPart::in_rotation(backup.taken.0 / DAY_MS, None),
         };
         let mut deleted = Vec::new();
-        let outcome = self.verify(&made.snapshot, part, &mut deleted).await;
+        let outcome = self.verify(&backup.snapshot, part, &mut deleted).await;
         if !deleted.is_empty() {
-            add_warning(&mut made, &format!("the repair deleted these damaged backups: {}", deleted.join(", ")));
+            add_warning(&mut backup, &format!("the repair deleted these damaged backups: {}", deleted.join(", ")));
         }
         // Skip retention in a damaged repository, where an old snapshot may be the only intact one. A failure is only a
         // warning, because the storage may be configured to forbid deletions.
         if !matches!(outcome, CheckOutcome::Damaged(_))
-            && let Err(error) = self.expire(&mut made).await
+            && let Err(error) = self.expire(&mut backup).await
         {
-            add_warning(&mut made, &format!("old backups were not removed: {}", error.reason));
+            add_warning(&mut backup, &format!("old backups were not removed: {}", error.reason));
         }
         if self.maintenance.is_some() {
-            made.check = Some(Box::new(outcome));
-            return Ok(made);
+            backup.check = Some(Box::new(outcome));
+            return Ok(backup);
         }
-        made.contents = None;
+        backup.contents = None;
         match outcome {
             CheckOutcome::Passed => {}
-            CheckOutcome::Skipped(reason) => add_warning(&mut made, &format!("the check could not run: {reason}")),
-            CheckOutcome::Damaged(damage) if damage.includes(&made.snapshot) => return Err(BackupError::incomplete()),
+            CheckOutcome::Skipped(reason) => add_warning(&mut backup, &format!("the check could not run: {reason}")),
+            CheckOutcome::Damaged(damage) if damage.includes(&backup.snapshot) => return Err(BackupError::incomplete()),
             CheckOutcome::Damaged(damage) if damage.is_located => {
-                add_warning(&mut made, &format!("the check found damage in older backups: {}", damage.reason));
+                add_warning(&mut backup, &format!("the check found damage in older backups: {}", damage.reason));
             }
             CheckOutcome::Damaged(damage) => {
                 let reason = format!("the repository is damaged: {}", damage.reason);
                 return Err(BackupError::new(BackupCause::Other, reason));
             }
         }
-        Ok(made)
+        Ok(backup)
     }
 
-    async fn expire(&self, made: &mut MadeBackup) -> Result<(), BackupError> {
+    async fn expire(&self, backup: &mut MadeBackup) -> Result<(), BackupError> {
         let mut snapshots = self.store.snapshots(self.repository.clone()).await?;
         if let Some(last) = self.maintenance.as_ref().and_then(|maintenance| maintenance.last.as_ref())
             && !self.is_repair_requested()
             && !snapshots.iter().any(|snapshot| is_same_snapshot(&snapshot.id, last))
         {
-            add_warning(made, "the previous backup was missing: something other than Postroad deleted it");
+            add_warning(backup, "the previous backup was missing: something other than Postroad deleted it");
         }
         match (self.repository.cluster.clone(), &self.maintenance) {
             (Some(id), Some(maintenance)) => {
@@ -101,7 +101,7 @@ impl OpenRepository {
             }
             _ => snapshots.retain(|snapshot| snapshot.cluster.is_none()),
         }
-        let expired = history::expired(&snapshots, &made.snapshot, self.held());
+        let expired = history::expired(&snapshots, &backup.snapshot, self.held());
         self.store.expire(self.repository.clone(), expired).await
     }
 

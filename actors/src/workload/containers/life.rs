@@ -80,7 +80,7 @@ pub(super) async fn begin(host: Arc<Host>, replica: Arc<Replica>, start: Replica
     let original = start.setup.original.as_ref().map(|view| &view.original);
     let is_original = replica.state().is_original;
     let replaced = if is_alone && !is_original { original } else { None };
-    let room = Conflict::needed(replaced, spec.anchor().is_some(), plan.has_original || has_services);
+    let conflict = Conflict::needed(replaced, spec.anchor().is_some(), plan.has_original || has_services);
     if let Some(mut project) = Project::held_by(&*keeper)
         && let Some(services) = services
     {
@@ -89,10 +89,10 @@ pub(super) async fn begin(host: Arc<Host>, replica: Arc<Replica>, start: Replica
         }
         project.begin(host.clock.now(), plan, services);
         replica.change(|state| state.start_project(project));
-        return run_project(host, replica, &*keeper, room).await;
+        return run_project(host, replica, &*keeper, conflict).await;
     }
     match keeper.gate() {
-        Some(gate) => run_containers(host, replica, &*keeper, room, Arc::new(plan), gate).await,
+        Some(gate) => run_containers(host, replica, &*keeper, conflict, Arc::new(plan), gate).await,
         None => take_over(host, replica, &*keeper, original, taken).await,
     }
 }
@@ -123,7 +123,7 @@ pub(super) async fn resume(host: Arc<Host>, replica: Arc<Replica>, found: FoundF
     close(observer, end, None).await;
 }
 
-async fn run_project(host: &Host, replica: &Replica, keeper: &dyn FenceHandle, room: Conflict<'_>) {
+async fn run_project(host: &Host, replica: &Replica, keeper: &dyn FenceHandle, conflict: Conflict<'_>) {
     let originals = keeper.project().map(|held| held.originals).unwrap_or_default();
     let mut selections = Vec::new();
     if !originals.is_empty() {
@@ -134,7 +134,7 @@ async fn run_project(host: &Host, replica: &Replica, keeper: &dyn FenceHandle, r
     let mut given_up = None;
     let running = async {
         let Some(engine) = host.engine.projects() else { return };
-        room.wait(host, replica).await;
+        conflict.wait(host, replica).await;
         let refusal = ProjectLoop::new(&mut observer, keeper, engine).run().await;
         given_up = abort(host, replica, keeper, refusal);
     };
@@ -146,14 +146,14 @@ async fn run_containers(
     host: &Host,
     replica: &Replica,
     keeper: &dyn FenceHandle,
-    room: Conflict<'_>,
+    conflict: Conflict<'_>,
     plan: Arc<ContainerPlan>,
     gate: Gate,
 ) {
     let mut observer = Observer::new(host, replica, vec![Selection::Replica(replica.id.clone())]);
     let mut given_up = None;
     let launching = async {
-        room.wait(host, replica).await;
+        conflict.wait(host, replica).await;
         let launch = Launch { observer: &mut observer, keeper, plan, gate };
         match launch.run().await {
             Ok(containers) => {

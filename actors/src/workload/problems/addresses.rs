@@ -35,12 +35,12 @@ pub(in crate::workload) fn find(
         return;
     }
     let Some(state) = &input.agreed else { return };
-    let mut of_workloads = BTreeMap::<&Name, Failures<'_>>::new();
-    let mut of_links = BTreeMap::<&Name, Failures<'_>>::new();
+    let mut workload_failures = BTreeMap::<&Name, Failures<'_>>::new();
+    let mut link_failures = BTreeMap::<&Name, Failures<'_>>::new();
     for (node, report) in &input.reports {
         for failing in report.workloads.failing.iter().take(REPORTED_MAX) {
             if serves(state, *node, failing) {
-                let all = if failing.is_link { &mut of_links } else { &mut of_workloads };
+                let all = if failing.is_link { &mut link_failures } else { &mut workload_failures };
                 all.entry(&failing.name).or_default().push((*node, failing));
             }
         }
@@ -54,14 +54,14 @@ pub(in crate::workload) fn find(
             WorkloadState::Running | WorkloadState::Degraded => {
                 if let Some((url, node)) = unserved_url(workload, record, input) {
                     lost_ingress(&workload.name, url, node, input, collector);
-                } else if let Some(failures) = of_workloads.get(&workload.name) {
+                } else if let Some(failures) = workload_failures.get(&workload.name) {
                     failing_workload(workload, record, failures, input, collector);
                 }
             }
             WorkloadState::Down | WorkloadState::Stopping | WorkloadState::Stopped => {}
         }
     }
-    for (link, failures) in of_links {
+    for (link, failures) in link_failures {
         let subject = format!("link {link}");
         // `LINK_DOWN` and `LINK_TARGET_UNREACHABLE` already report a target that cannot be reached.
         if collector.find_mut("LINK_DOWN", &subject).is_none()

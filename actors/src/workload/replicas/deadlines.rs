@@ -33,9 +33,9 @@ impl Replicas {
     pub(in crate::workload) fn latest_deadline(&self, workload: &Name) -> MonotonicTime {
         // Read the replicas first. Once their deadlines are short, a one-off with a distant deadline can no longer be
         // added, so the second read cannot miss one.
-        let of_replicas = lock(&self.running).both(workload).map(|replica| replica.until).max();
-        let of_one_offs = lock(&self.one_offs).latest_deadline(workload);
-        of_replicas.max(of_one_offs).unwrap_or(MonotonicTime::ZERO)
+        let replica_deadline = lock(&self.running).both(workload).map(|replica| replica.until).max();
+        let one_off_deadline = lock(&self.one_offs).latest_deadline(workload);
+        replica_deadline.max(one_off_deadline).unwrap_or(MonotonicTime::ZERO)
     }
 }
 

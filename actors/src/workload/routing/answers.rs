@@ -39,22 +39,21 @@ impl ResponseCounts {
         let mut workloads = lock(&self.workloads);
         let mut before = std::mem::take(&mut *workloads);
         for (name, routes) in &view.routes {
-            let mut answers = before.remove(&routes.own).map(|(_, answers)| answers).unwrap_or_default();
-            answers.follow(view.trials.get(name));
-            workloads.insert(routes.own, (name.clone(), answers));
+            let mut counts = before.remove(&routes.own).map(|(_, counts)| counts).unwrap_or_default();
+            counts.follow(view.trials.get(name));
+            workloads.insert(routes.own, (name.clone(), counts));
         }
     }
 
     pub(super) fn count(&self, own: LinkId, node: NodeId, now: MonotonicTime, is_error: bool) {
-        let is_news =
-            lock(&self.workloads).get_mut(&own).is_some_and(|(_, answers)| answers.count(now, node, is_error));
+        let is_news = lock(&self.workloads).get_mut(&own).is_some_and(|(_, counts)| counts.count(now, node, is_error));
         if is_news {
             self.report_soon.notify_waiters();
         }
     }
 
     pub(in crate::workload) fn reports(&self, now: MonotonicTime, at: WallTime) -> BTreeMap<Name, TrialReport> {
-        let report = |(name, answers): &(Name, Answers)| answers.report(now, at).map(|report| (name.clone(), report));
+        let report = |(name, counts): &(Name, Answers)| counts.report(now, at).map(|report| (name.clone(), report));
         let mut reports: Vec<_> = lock(&self.workloads).values().filter_map(report).collect();
         reports.stable_sort_by_key(|(_, report)| Reverse(report.error_percent()));
         reports.into_iter().take(TRIALS_REPORTED_MAX).collect_map()

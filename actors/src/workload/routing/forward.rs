@@ -200,8 +200,8 @@ impl<H: Reusable> Forwarder<H> {
                 None => match Box::pin(self.connect(request, &progress.tried)).await {
                     Ok(stream) => Connection::Stream(stream),
                     Err(reason) => {
-                        let answer = Err(Failure::Unreached(reason));
-                        return Forwarded { answer, node: None, tries: progress.attempts.tries };
+                        let result = Err(Failure::Unreached(reason));
+                        return Forwarded { answer: result, node: None, tries: progress.attempts.tries };
                     }
                 },
             };
@@ -220,8 +220,8 @@ impl<H: Reusable> Forwarder<H> {
                     Err(_) => drop(pending),
                 }
             }
-            if let Some(answer) = self.classify_attempt(request.route, node, responded, is_reused, &mut progress) {
-                return Forwarded { answer, node: Some(node), tries: progress.attempts.tries };
+            if let Some(result) = self.classify_attempt(request.route, node, responded, is_reused, &mut progress) {
+                return Forwarded { answer: result, node: Some(node), tries: progress.attempts.tries };
             }
         }
     }
@@ -308,16 +308,16 @@ impl<H: Reusable> Forwarder<H> {
         let routing = &*self.routing;
         let own = route.own;
         let (miss, reason) = match responded {
-            Ok((status, answer)) => {
+            Ok((status, result)) => {
                 let failure = RequestFailure::of_status(status);
                 routing.note_answer(own, node, failure);
-                let Some(failure) = failure else { return Some(Ok(answer)) };
+                let Some(failure) = failure else { return Some(Ok(result)) };
                 progress.tried.insert(node);
                 let has_other = routing.has_other_replica(own, &progress.tried);
                 if progress.attempts.is_repeated(routing.node.now(), failure, has_other) {
                     return None;
                 }
-                return Some(Ok(answer));
+                return Some(Ok(result));
             }
             Err(Unanswered::Incomplete(error)) => return Some(Err(Failure::Incomplete(error))),
             Err(Unanswered::Late) => {

@@ -55,10 +55,10 @@ impl ReplicaLoads {
         own: LinkId,
         node: NodeId,
         clock: Arc<dyn Clock>,
-        answers: Arc<ResponseCounts>,
+        response_counts: Arc<ResponseCounts>,
     ) -> PendingRequest {
         lock(&self.0).entry(own).or_default().entry(node).or_default().asked(clock.now());
-        PendingRequest { loads: Arc::clone(self), answers, clock, own, node, has_response: false }
+        PendingRequest { loads: Arc::clone(self), answers: response_counts, clock, own, node, has_response: false }
     }
 
     pub(super) fn refused(&self, own: LinkId, node: NodeId, now: MonotonicTime) {

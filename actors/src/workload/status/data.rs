@@ -64,9 +64,9 @@ impl Data<'_> {
             && troubles
                 .iter()
                 .any(|trouble| matches!(trouble.kind, DataFault::Unsound | DataFault::Occupied | DataFault::NoRoom));
-        let of_standby = ownership.standby.and_then(|standby| self.report(standby));
-        let uncopied = of_standby.map(|report| self.record.uncopied_roots(report)).unwrap_or_default();
-        let start_obstacle = of_standby.and_then(|report| report.start_obstacle.as_deref());
+        let standby_report = ownership.standby.and_then(|standby| self.report(standby));
+        let uncopied = standby_report.map(|report| self.record.uncopied_roots(report)).unwrap_or_default();
+        let start_obstacle = standby_report.and_then(|report| report.start_obstacle.as_deref());
         DataStatus {
             owner: input.name(ownership.owner),
             term: ownership.term,

@@ -184,9 +184,9 @@ impl View<'_> {
         }
         // If the leader's first choice lacks capacity, it must be ranking by something else, such as failure domains.
         let first = status.candidates.iter().find(|candidate| free.ready.first() == Some(&candidate.node));
-        let has_room = first.and_then(|first| first.capacity).is_none_or(|capacity| capacity.holds(status.need));
-        let prefers_room = record.spec.order().is_empty() && has_room;
-        Succession::ByPlacement { free, prefers_room, spares: self.spare_facts(record, status) }
+        let has_capacity = first.and_then(|first| first.capacity).is_none_or(|capacity| capacity.holds(status.need));
+        let prefers_capacity = record.spec.order().is_empty() && has_capacity;
+        Succession::ByPlacement { free, prefers_capacity, spares: self.spare_facts(record, status) }
     }
 
     fn spare_facts(&self, record: &WorkloadRecord, status: &WorkloadStatus) -> Result<Spares, Reason> {

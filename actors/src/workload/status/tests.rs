@@ -160,7 +160,7 @@ fn last_known_host_is_shown_without_a_leader() {
 
 #[test]
 fn failover_needs_capacity_for_all_replicas_of_a_host() {
-    for (memory_bytes, lacks_room) in [(12, false), (11, true)] {
+    for (memory_bytes, is_full) in [(12, false), (11, true)] {
         let mut state = with_members(Wanted::Running);
         let other: Name = "admin".parse().unwrap();
         let mut record = state.workloads.workloads[&api()].clone();
@@ -179,7 +179,7 @@ fn failover_needs_capacity_for_all_replicas_of_a_host() {
             ..StatusInput::from_reports(reports.collect(), &seen)
         });
         assert!(found[0].no_room_without.is_empty());
-        assert_eq!(found[1].no_room_without == ["n1"], lacks_room);
+        assert_eq!(found[1].no_room_without == ["n1"], is_full);
     }
 }
 

@@ -76,7 +76,7 @@ pub(crate) enum Succession {
     ByPlacement {
         free: FreeNodes,
         /// Whether the leader skips a node that is full.
-        prefers_room: bool,
+        prefers_capacity: bool,
         /// An error if the cluster cannot have spares.
         spares: Result<Spares, Reason>,
     },

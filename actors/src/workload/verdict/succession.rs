@@ -25,7 +25,7 @@ pub(super) struct Successors<'a> {
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Decider {
     LeaseVoters,
-    Leader { prefers_room: bool },
+    Leader { prefers_capacity: bool },
     SpareVoters,
     Promotion,
     Operator,
@@ -74,8 +74,8 @@ fn line_if_connected<'a>(fleet: &Fleet, workload: &'a Workload, loss: &Loss<'_>)
     match &workload.succession {
         Succession::Never(reason) => Successors::blocked(vec![reason.clone()]),
         Succession::ByLease(free) => by_lease(workload, free, loss),
-        Succession::ByPlacement { free, prefers_room, spares } => match missing_leader_reason(fleet, loss) {
-            None => by_leader(free, *prefers_room, loss),
+        Succession::ByPlacement { free, prefers_capacity, spares } => match missing_leader_reason(fleet, loss) {
+            None => by_leader(free, *prefers_capacity, loss),
             Some(no_leader) => without_leader(free, spares.as_ref(), no_leader, loss),
         },
         Succession::ByPromotion(standby) => by_promotion(fleet, workload, standby, loss),
@@ -93,11 +93,15 @@ fn by_lease<'a>(workload: &Workload, free: &'a FreeNodes, loss: &Loss<'_>) -> Su
     Successors { nodes: loss.survivors(&free.ready), decider: Decider::LeaseVoters, reasons }
 }
 
-fn by_leader<'a>(free: &'a FreeNodes, prefers_room: bool, loss: &Loss<'_>) -> Successors<'a> {
+fn by_leader<'a>(free: &'a FreeNodes, prefers_capacity: bool, loss: &Loss<'_>) -> Successors<'a> {
     if let Some(reason) = missing_nodes_reason(free, loss) {
         return Successors::blocked(vec![reason]);
     }
-    Successors { nodes: loss.survivors(&free.ready), decider: Decider::Leader { prefers_room }, reasons: Vec::new() }
+    Successors {
+        nodes: loss.survivors(&free.ready),
+        decider: Decider::Leader { prefers_capacity },
+        reasons: Vec::new(),
+    }
 }
 
 /// The successors while there is no leader. If there are none, the last reason explains why a spare cannot be

@@ -68,7 +68,7 @@ fn strict(holder: &str, others: &str, relays: &str) -> Workload {
 /// The first two free nodes are its spares.
 fn placed(replicas: &str, others: &str, relays: &str) -> Workload {
     let spares = Spares { nodes: nodes(others).into_iter().take(2).collect(), voters: voters(relays) };
-    workload(replicas, Succession::ByPlacement { free: free(others), prefers_room: true, spares: Ok(spares) })
+    workload(replicas, Succession::ByPlacement { free: free(others), prefers_capacity: true, spares: Ok(spares) })
 }
 
 /// The owner is d, and the standby e has a copy that may be promoted automatically.
@@ -178,7 +178,7 @@ fn replica_is_replaced_by_the_leader_or_by_spares_without_a_leader() {
     );
 
     let without_spares =
-        || Succession::ByPlacement { free: free("c"), prefers_room: true, spares: Err(Reason::TooFewRelays) };
+        || Succession::ByPlacement { free: free("c"), prefers_capacity: true, spares: Err(Reason::TooFewRelays) };
     let stops = "a: Stops TooFewControlNodes { left: 0, all: 1 } TooFewRelays";
     assert_hosts(&single, workload("a", without_spares()), &[stops]);
     assert_hosts(&single, workload("b", without_spares()), &["b: TakenOver c"]);

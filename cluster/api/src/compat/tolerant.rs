@@ -34,20 +34,20 @@ pub struct Unknown {
 ///
 /// # Errors
 /// See [`read`].
-pub fn known<T: DeserializeOwned>(answer: &Value) -> Result<T, Error> {
-    Ok(read(answer)?.0)
+pub fn known<T: DeserializeOwned>(response: &Value) -> Result<T, Error> {
+    Ok(read(response)?.0)
 }
 
 /// Deserializes a response, and also returns the fields and values that the type cannot represent.
 ///
 /// # Errors
 /// Fails if a field is missing, has the wrong type, or has an unknown value and cannot be omitted.
-pub fn read<T: DeserializeOwned>(answer: &Value) -> Result<(T, Unknown), Error> {
+pub fn read<T: DeserializeOwned>(response: &Value) -> Result<(T, Unknown), Error> {
     let notes = RefCell::new(Notes::default());
     // A deserializer cannot backtrack, so each unknown value requires another pass that skips it.
     loop {
         let before = notes.borrow().left_out.len();
-        match T::deserialize(Reader { value: answer, notes: &notes }) {
+        match T::deserialize(Reader { value: response, notes: &notes }) {
             Ok(read) => return Ok((read, notes.into_inner().unknown)),
             Err(error) if notes.borrow().left_out.len() == before || before == LEFT_OUT_MAX => return Err(error),
             Err(_) => {}
@@ -381,25 +381,25 @@ mod tests {
             "roles": ["oracle", "relay", "oracle"], "role": "seer", "counts": { "relay": 1, "sibyl": 2 },
             "by_node": { "3": { "Ok": 1 }, "4": { "Err": "no" } }, "states": ["paused"], "severity": "failing", "more": {},
         });
-        let (answer, unknown) = read::<Answer>(&newer).unwrap();
+        let (response, unknown) = read::<Answer>(&newer).unwrap();
         let known = json!({
             "roles": ["relay"], "role": null, "counts": { "relay": 1 },
             "by_node": { "3": { "Ok": 1 }, "4": { "Err": "no" } }, "states": ["unknown"], "severity": "failing",
         });
-        assert_eq!(json!(answer), known);
+        assert_eq!(json!(response), known);
         assert_eq!(json!([unknown.fields, unknown.values]), json!([["more"], ["oracle", "paused", "seer", "sibyl"]]));
         assert_eq!(read::<Answer>(&known).unwrap().1, Unknown::default());
     }
 
     #[test]
     fn fails_on_unknown_values_that_cannot_be_skipped() {
-        for (answer, expected) in [
+        for (response, expected) in [
             (json!({ "severity": "burning" }), "unknown variant `burning`"),
             (json!({ "roles": vec!["oracle"; LEFT_OUT_MAX + 1] }), "unknown variant `oracle`"),
             (json!({ "roles": 7 }), "invalid type"),
             (json!({ "by_node": { "x": { "Ok": 1 } } }), "invalid number"),
         ] {
-            let error = read::<Answer>(&answer).unwrap_err().to_string();
+            let error = read::<Answer>(&response).unwrap_err().to_string();
             assert!(error.starts_with(expected), "{error}");
         }
     }

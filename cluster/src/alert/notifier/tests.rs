@@ -428,19 +428,19 @@ fn node_flooding_problems_does_not_hide_those_of_other_nodes() {
         all = invented(300 * round..300 * round + 16);
         all.push(real.clone());
         leader.observe(60, &all);
-        let of_evil = leader.records.open.values().filter(|open| open.problem.reporter() == Some("evil")).count();
-        assert!(of_evil <= OPEN_PER_NODE_MAX && leader.records.open.contains_key(&real.key()), "{of_evil}");
+        let evil_alerts = leader.records.open.values().filter(|open| open.problem.reporter() == Some("evil")).count();
+        assert!(evil_alerts <= OPEN_PER_NODE_MAX && leader.records.open.contains_key(&real.key()), "{evil_alerts}");
     }
 }
 
 #[test]
 fn node_over_its_alert_limit_keeps_the_most_severe() {
     let mut leader = Fixture::new(&[Integration::Webhook]);
-    let of_web = |code: &str, severity| problem(code, severity).reported_by("web");
-    let mut all: Vec<Problem> = (0..9).map(|number| of_web(&format!("P{number}"), Severity::AtRisk)).collect();
+    let web_problem = |code: &str, severity| problem(code, severity).reported_by("web");
+    let mut all: Vec<Problem> = (0..9).map(|number| web_problem(&format!("P{number}"), Severity::AtRisk)).collect();
     leader.observe(60, &all);
     assert_eq!(leader.arrived()[0].1, 5);
-    all.push(of_web("WORST", Severity::Failing));
+    all.push(web_problem("WORST", Severity::Failing));
     leader.observe(120, &all);
     assert_eq!(
         leader.arrived(),

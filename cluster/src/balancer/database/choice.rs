@@ -262,8 +262,8 @@ impl<'a> ChoiceInput<'a> {
     /// could otherwise exclude every primary forever.
     fn epoch_max(&self, node: &str) -> u64 {
         let Some(evidence) = self.nodes.get(node) else { return 0 };
-        let answers = self.valid_response(node).is_ok() && !evidence.assumed;
-        if answers { evidence.epoch_max } else { evidence.epoch_max.max(evidence.epoch_told) }
+        let is_responding = self.valid_response(node).is_ok() && !evidence.assumed;
+        if is_responding { evidence.epoch_max } else { evidence.epoch_max.max(evidence.epoch_told) }
     }
 
     pub(super) fn all_healthy(&self) -> impl Iterator<Item = (&'a String, &'a ProbeAnswer)> {
@@ -279,14 +279,15 @@ impl<'a> ChoiceInput<'a> {
         let clusters: BTreeSet<&String> =
             self.all_healthy().filter_map(|(_, answer)| answer.cluster.as_ref()).collect_set();
         if clusters.len() > 1 {
-            let of = |(node, answer): (&String, &ProbeAnswer)| Some((node.clone(), answer.cluster.clone()?));
-            return Err(NoPrimary::Clusters { nodes: self.all_healthy().filter_map(of).collect() });
+            let node_cluster = |(node, answer): (&String, &ProbeAnswer)| Some((node.clone(), answer.cluster.clone()?));
+            return Err(NoPrimary::Clusters { nodes: self.all_healthy().filter_map(node_cluster).collect() });
         }
-        let of_role = |role| self.all_healthy().filter(move |(_, answer)| answer.role == role);
-        let names = |of: &[(&String, &ProbeAnswer)]| of.iter().map(|(node, _)| (*node).clone()).collect::<Vec<_>>();
-        let announcing: Vec<_> = of_role(Role::Primary).collect();
+        let with_role = |role| self.all_healthy().filter(move |(_, answer)| answer.role == role);
+        let names =
+            |nodes: &[(&String, &ProbeAnswer)]| nodes.iter().map(|(node, _)| (*node).clone()).collect::<Vec<_>>();
+        let announcing: Vec<_> = with_role(Role::Primary).collect();
         if announcing.is_empty() {
-            let writable = |role| of_role(role).filter(|(_, answer)| answer.writable).collect::<Vec<_>>();
+            let writable = |role| with_role(role).filter(|(_, answer)| answer.writable).collect::<Vec<_>>();
             let single = writable(Role::None);
             let replicating = writable(Role::Secondary);
             let is_lost = |node: &&String| {

@@ -106,9 +106,9 @@ mod tests {
         MonotonicTime::ZERO.saturating_add(Duration::from_secs(seconds))
     }
 
-    fn history(of: &[(u64, u64)]) -> LogPositionHistory {
+    fn history(samples: &[(u64, u64)]) -> LogPositionHistory {
         let mut history = LogPositionHistory::default();
-        for (seconds, sequence) in of {
+        for (seconds, sequence) in samples {
             history.record(at(*seconds), "a", Position::bytes(*sequence));
         }
         history

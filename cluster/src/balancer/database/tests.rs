@@ -420,10 +420,10 @@ fn reads_go_to_streaming_replicas_within_lag_and_connection_limits() {
         ("no position reported and no limit set", no_limit, without_position, Ok(())),
         ("outside", with_primary, none, Err("it is not part of the same cluster as the other nodes")),
     ];
-    for (case, settings, of_b, expected) in table {
+    for (case, settings, b_response, expected) in table {
         let mut balancer = with(settings, &NODES);
         probed(&mut balancer, 0, "a", primary("a", 1));
-        probed(&mut balancer, 0, "b", Ok(of_b));
+        probed(&mut balancer, 0, "b", Ok(b_response));
         let chosen = balancer.routing.write.clone().ok();
         let reads = balancer.facts(at(0)).check_reads("b", chosen.as_ref()).map(|_| ()).map_err(|why| why.to_string());
         assert_eq!(reads, expected.map_err(str::to_owned), "{case}");

@@ -29,8 +29,8 @@ impl<'a> VoteIndex<'a> {
         let nodes: BTreeMap<NodeId, &FailureDomain> =
             agreed.nodes.iter().map(|(node, (_, domain))| (*node, domain)).collect_map();
         let servers: Vec<_> = agreed.servers.iter().collect();
-        let of_servers = servers.iter().map(|(_, record)| record.domain(&nodes));
-        let domains: Vec<&FailureDomain> = nodes.values().copied().chain(of_servers).collect();
+        let server_domains = servers.iter().map(|(_, record)| record.domain(&nodes));
+        let domains: Vec<&FailureDomain> = nodes.values().copied().chain(server_domains).collect();
         let verdicts = servers.iter().filter_map(|(_, record)| record.verdict.as_ref());
         let accusers = verdicts.flat_map(|verdict| verdict.accusers.iter().flatten());
         let marks = servers.iter().filter_map(|(_, record)| record.mark.as_ref());

@@ -24,11 +24,11 @@ pub(super) fn summarize_votes(
     numbers: &VoteIndex<'_>,
 ) -> String {
     let opinions = last.opinions.get(name);
-    let of = |wanted: fn(Opinion) -> bool| -> Vec<NodeId> {
+    let nodes_with = |wanted: fn(Opinion) -> bool| -> Vec<NodeId> {
         opinions.into_iter().flatten().filter(|(_, opinion)| wanted(**opinion)).map(|(node, _)| *node).collect()
     };
-    let missing = of(|opinion| opinion == Opinion::Missed);
-    let reaching = some(of(Opinion::is_reached).into_iter().map(|node| judge.agreed.name(node)));
+    let missing = nodes_with(|opinion| opinion == Opinion::Missed);
+    let reaching = some(nodes_with(Opinion::is_reached).into_iter().map(|node| judge.agreed.name(node)));
     let with_errors = |nodes: &[NodeId]| judge.with_errors(nodes, name);
     let is_back = finding.verdict.is_none() && record.verdict.is_some() && !reaching.is_empty();
     let mut parts = match finding.verdict {
@@ -41,10 +41,10 @@ pub(super) fn summarize_votes(
             vec![format!("its own node finds the service down: {node}")]
         }
         Some(Verdict::Unreachable) if finding.by_address => {
-            let of_group = |(group, count): &(Group, Count)| {
+            let describe_group = |(group, count): &(Group, Count)| {
                 describe_zone_votes(numbers.group_name(*group).as_ref(), count) + " at one of them"
             };
-            [NO_GOOD_ADDRESS.to_owned()].into_iter().chain(finding.accusers.iter().map(of_group)).collect()
+            [NO_GOOD_ADDRESS.to_owned()].into_iter().chain(finding.accusers.iter().map(describe_group)).collect()
         }
         Some(Verdict::Unreachable) => {
             // If all probers agree, listing each zone adds nothing.
@@ -70,7 +70,7 @@ pub(super) fn summarize_votes(
         let bad = last.bad_addresses.get(name).map(|bad| some(bad.keys().map(ToString::to_string)));
         parts.extend(bad.map(|bad| format!("probers do not reach its address {bad}")));
         let lossy = |node: &NodeId| judge.probes(*node, name).is_some_and(ProbeMemory::is_lossy);
-        let lossy: Vec<NodeId> = of(|opinion| opinion != Opinion::Missed).into_iter().filter(lossy).collect();
+        let lossy: Vec<NodeId> = nodes_with(|opinion| opinion != Opinion::Missed).into_iter().filter(lossy).collect();
         if !lossy.is_empty() {
             parts.push(format!("probes often fail from {}", some(lossy.iter().map(|node| judge.agreed.name(*node)))));
         }

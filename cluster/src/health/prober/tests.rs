@@ -24,7 +24,7 @@ fn on(prober: &mut Prober, at_ms: u64, event: Event) -> Vec<Effect> {
 }
 
 /// Runs until `end_ms`, and returns the start time of each probe. A probe takes 20 ms, or the full timeout if it fails.
-fn run(prober: &mut Prober, first: Vec<Effect>, end_ms: u64, answers: impl Fn(u64) -> bool) -> Vec<u64> {
+fn run(prober: &mut Prober, first: Vec<Effect>, end_ms: u64, responds: impl Fn(u64) -> bool) -> Vec<u64> {
     let mut began = Vec::new();
     let mut queue = first.into_iter().map(|effect| (0, effect)).collect::<Vec<_>>();
     while let Some((at, effect)) = queue.pop() {
@@ -36,7 +36,7 @@ fn run(prober: &mut Prober, first: Vec<Effect>, end_ms: u64, answers: impl Fn(u6
                 let error = ProbeError { step: ProbeStep::Connect, detail: "timed out".into() };
                 let success =
                     ProbeSuccess { steps_us: [(ProbeStep::Connect, 20_000)].into(), ..ProbeSuccess::default() };
-                let (took, outcome) = if answers(at) { (20, Ok(success)) } else { (timeout_ms, Err(error)) };
+                let (took, outcome) = if responds(at) { (20, Ok(success)) } else { (timeout_ms, Err(error)) };
                 (at + took, Event::Probed { server, changed: target.changed, outcome })
             }
         };
@@ -86,10 +86,10 @@ fn paused_prober_reports_that_it_is_late() {
 
 #[test]
 fn a_node_reports_its_own_service_down_only_once_it_was_up() {
-    let is_healthy = |answers: fn(u64) -> bool| {
+    let is_healthy = |responds: fn(u64) -> bool| {
         let mut prober = Prober::new(1);
         let first = on(&mut prober, 0, Event::View { view: view(&[("fra", target(1, true))]) });
-        run(&mut prober, first, 300_000, answers);
+        run(&mut prober, first, 300_000, responds);
         prober.report(MonotonicTime(300_000_000_000)).probes[&name("fra")].is_healthy
     };
     assert_eq!(is_healthy(|_| true), Some(true));

@@ -38,9 +38,9 @@ impl Leader {
     }
 
     fn report(&self, states: &str) -> BalancerReport {
-        let made = timestamp(self.now_ms);
+        let reported_at = timestamp(self.now_ms);
         let version = Some(self.cluster.version());
-        BalancerReport { made, version, relays: health(states).collect(), ..BalancerReport::default() }
+        BalancerReport { made: reported_at, version, relays: health(states).collect(), ..BalancerReport::default() }
     }
 
     fn hear(&mut self, from: u64, report: BalancerReport) {

@@ -7,8 +7,8 @@ use crate::media::limits::{BALANCERS_MAX, FIELDS_MAX, NAMESPACE_BYTES_MAX, PINS_
 
 #[test]
 fn namespaces_are_normalized_and_validated() {
-    for (text, spelled) in [("", ""), ("live/", "live"), ("%6cive/a%2fb", "live/a%2Fb"), ("ü \n", "%C3%BC%20%0A")] {
-        assert_eq!(namespace(text).as_str(), spelled);
+    for (text, expected) in [("", ""), ("live/", "live"), ("%6cive/a%2fb", "live/a%2Fb"), ("ü \n", "%C3%BC%20%0A")] {
+        assert_eq!(namespace(text).as_str(), expected);
     }
     assert_eq!(namespace(&"a/".repeat(FIELDS_MAX)).field_count(), FIELDS_MAX);
     for text in ["/", "/live", "a//b", "100%", "%4", "%zz", "%+1", &"a/".repeat(FIELDS_MAX + 1)] {

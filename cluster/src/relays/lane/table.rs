@@ -104,8 +104,8 @@ impl LaneTable {
 
     fn free_bytes(&self, peer: NodeId) -> usize {
         let all: usize = self.lanes().map(|lane| lane.memory_bytes).sum();
-        let of_peer: usize = self.lanes().filter(|lane| lane.path.peer == peer).map(|lane| lane.memory_bytes).sum();
-        (LANES_BYTES_MAX - all).min(LANES_BYTES_PER_PEER_MAX - of_peer)
+        let peer_bytes: usize = self.lanes().filter(|lane| lane.path.peer == peer).map(|lane| lane.memory_bytes).sum();
+        (LANES_BYTES_MAX - all).min(LANES_BYTES_PER_PEER_MAX - peer_bytes)
     }
 
     /// Avoids a path for new lanes for `duration`. Returns `false` if the path was already being avoided.

@@ -64,15 +64,15 @@ impl ClusterState {
         restore.heard.insert(node, version);
         restore.heard.retain(|heard, _| *heard == node || self.nodes.contains_key(heard));
         let new_findings: Vec<Finding> = findings.difference(&restore.findings).cloned().collect();
-        let room = RESTORE_FINDINGS_MAX.saturating_sub(restore.findings.len());
+        let free_slots = RESTORE_FINDINGS_MAX.saturating_sub(restore.findings.len());
         restore.is_accepted &= new_findings.is_empty();
-        restore.is_incomplete |= new_findings.len() > room;
+        restore.is_incomplete |= new_findings.len() > free_slots;
         let subjects: BTreeSet<&str> = new_findings.iter().map(|finding| finding.subject.as_str()).collect_set();
         let what = format!("{node} shows changes after the backup: {}", crate::printable::some(subjects));
         let change =
             if new_findings.is_empty() { Change::Made { what: None, outcome: None } } else { Change::Found { what } };
         // Findings that need the operator sort first, so they are never left out in favour of changes that were kept.
-        restore.findings.extend(new_findings.into_iter().take(room));
+        restore.findings.extend(new_findings.into_iter().take(free_slots));
         self.restore = Some(restore);
         change
     }

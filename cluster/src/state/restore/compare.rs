@@ -42,9 +42,9 @@ impl Comparison<'_> {
         let is_reportable = |node: &&NodeId| !state.revoked_nodes.contains(node) || self.restore.signers.contains(node);
         self.found.removed = old.revoked_nodes.iter().filter(is_reportable).copied().collect_set();
         self.found.controls = old.issuers.keys().copied().collect_set();
-        let of_policy = old.policy.iter().flat_map(|policy| &policy.nodes).map(|(node, public)| (*node, *public));
-        let of_peers = old.peers.iter().map(|(node, view)| (*node, view.public));
-        self.found.keys = of_policy.chain(of_peers).chain([(me, old.me.public)]).collect_map();
+        let policy_keys = old.policy.iter().flat_map(|policy| &policy.nodes).map(|(node, public)| (*node, *public));
+        let peer_keys = old.peers.iter().map(|(node, view)| (*node, view.public));
+        self.found.keys = policy_keys.chain(peer_keys).chain([(me, old.me.public)]).collect_map();
         if !state.nodes.contains_key(&me) && !old.me.roles.contains(&Role::Control) {
             self.found.joined = Some(JoinedLater {
                 name: old.me.name.clone(),

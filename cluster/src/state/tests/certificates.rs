@@ -105,11 +105,18 @@ fn node_gets_challenges_and_keys_only_for_its_hostnames_and_cannot_set_them() {
     fleet.done(advance(order, Progress::Account(sealed(1, 99))));
     assert_eq!(fleet.code(advance(order, challenge("<script>"))), code::ACME_IMPOSSIBLE);
     fleet.done(advance(order, challenge("t0")));
-    let answer = |node, host, token: &str| {
+    let challenge_response = |node, host, token: &str| {
         fleet.certificates_of(node).answer(host, &format!("/.well-known/acme-challenge/{token}"))
     };
-    assert_eq!(answer(3, SHOP, "t0").as_deref(), Some("t0.print"));
-    assert_eq!([answer(3, SHOP, "t1"), answer(3, "plain.test", "t0"), answer(4, SHOP, "t0")], [None, None, None]);
+    assert_eq!(challenge_response(3, SHOP, "t0").as_deref(), Some("t0.print"));
+    assert_eq!(
+        [
+            challenge_response(3, SHOP, "t1"),
+            challenge_response(3, "plain.test", "t0"),
+            challenge_response(4, SHOP, "t0")
+        ],
+        [None, None, None]
+    );
     let issued = advance(order, Progress::Issued { sealed: sealed(2, 99), expires: WallTime(START + DAY) });
     for action in [issued.clone(), advance(order, challenge("t2")), begin(SHOP), enable("https://evil.test")] {
         assert_eq!(fleet.apply(NodeId(3), action).refusal().map(|refusal| refusal.code), Some(code::NOT_ALLOWED));

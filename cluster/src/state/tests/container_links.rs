@@ -186,9 +186,12 @@ fn total_number_of_container_links_is_limited() {
 fn only_the_hosts_of_a_workload_have_links_to_its_images() {
     let mut fleet = Fleet::with_targets();
     fleet.done(workload_add("web", container(&[3, 4], &[])));
-    let of = |workload, node| fleet.consumers(LinkId::to_images(fleet.added(workload), NodeId(node)));
-    assert_eq!([1, 2, 3, 4].map(|node| of("web", node)), [nodes(&[]), nodes(&[3, 4]), nodes(&[4]), nodes(&[3])]);
-    assert_eq!(of("api", 6), nodes(&[]), "a process has no images");
+    let image_consumers = |workload, node| fleet.consumers(LinkId::to_images(fleet.added(workload), NodeId(node)));
+    assert_eq!(
+        [1, 2, 3, 4].map(|node| image_consumers("web", node)),
+        [nodes(&[]), nodes(&[3, 4]), nodes(&[4]), nodes(&[3])]
+    );
+    assert_eq!(image_consumers("api", 6), nodes(&[]), "a process has no images");
     assert!(fleet.seen_by(6).links.is_empty());
     assert!(fleet.seen_by(2).links.keys().all(|link| link.carries_images()));
     assert!(!LinkId::to_replica(fleet.added("web"), NodeId(3)).carries_images());

@@ -202,12 +202,12 @@ fn rejects_invalid_secret_values_and_targets() {
 #[test]
 fn values_used_only_by_old_revisions_are_evicted_at_the_size_limit() {
     let mut fleet = Fleet::with_secret();
-    let room = (BYTES_OF_ALL_MAX / (VALUE_BYTES_MAX + OVERHEAD_BYTES)) as u64;
+    let capacity = (BYTES_OF_ALL_MAX / (VALUE_BYTES_MAX + OVERHEAD_BYTES)) as u64;
     for key in 2..=3 {
         fleet.done(set("db", key, VALUE_BYTES_MAX, true));
         fleet.finish_rollout();
     }
-    for key in 100..100 + room - 2 {
+    for key in 100..100 + capacity - 2 {
         fleet.done(set(&format!("other-{key}"), key, VALUE_BYTES_MAX, false));
     }
     assert_eq!(fleet.keys_kept()[..3], [1, 2, 3]);

@@ -203,19 +203,19 @@ mod tests {
     fn snapshots_are_ordered_by_creation_despite_clock_errors() {
         for errors in [&[0, 30, 0][..], &[30, 0], &[0, 30, 30, 30, 0], &[0, 0, 0, -400], &[0, 0, -400, 0], &[0, 0, 30]]
         {
-            let made: Vec<Snapshot> = errors.iter().zip(0..).map(|(error, day)| misdated(day, *error)).collect();
+            let snapshots: Vec<Snapshot> = errors.iter().zip(0..).map(|(error, day)| misdated(day, *error)).collect();
             for now in [on_day(5).taken, on_day(40).taken] {
-                let listed = in_order(made.iter().rev().cloned().collect(), now);
-                assert_eq!(days(&listed), days(&made), "{errors:?}");
+                let listed = in_order(snapshots.iter().rev().cloned().collect(), now);
+                assert_eq!(days(&listed), days(&snapshots), "{errors:?}");
                 assert!(listed.iter().all(|snapshot| snapshot.taken <= now), "{errors:?}");
             }
-            let listed = in_order(made.clone(), on_day(5).taken);
+            let listed = in_order(snapshots.clone(), on_day(5).taken);
             for (day, error) in errors.iter().enumerate() {
-                assert_eq!(listed[day] == made[day], *error == 0, "{errors:?}");
+                assert_eq!(listed[day] == snapshots[day], *error == 0, "{errors:?}");
             }
         }
-        let of_old_release = Snapshot { run: None, ..misdated(0, 30) };
-        assert_eq!(days(&in_order(vec![misdated(1, 0), of_old_release], on_day(2).taken)), [0, 1]);
+        let old_release_snapshot = Snapshot { run: None, ..misdated(0, 30) };
+        assert_eq!(days(&in_order(vec![misdated(1, 0), old_release_snapshot], on_day(2).taken)), [0, 1]);
     }
 
     #[test]

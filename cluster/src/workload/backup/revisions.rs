@@ -32,12 +32,12 @@ pub struct RecordedBackup {
 }
 
 impl WorkloadBackups {
-    pub(in crate::workload) fn record(&mut self, made: &MadeBackup, revision: u32) {
-        let id = made.snapshot.chars().take(ID_DIGITS).collect();
-        let contents = self.baseline.as_ref().filter(|baseline| baseline.snapshot == made.snapshot);
+    pub(in crate::workload) fn record(&mut self, backup: &MadeBackup, revision: u32) {
+        let id = backup.snapshot.chars().take(ID_DIGITS).collect();
+        let contents = self.baseline.as_ref().filter(|baseline| baseline.snapshot == backup.snapshot);
         let contents = contents.map(|baseline| &baseline.contents).filter(|contents| !contents.roots.is_empty());
-        let bytes = contents.map_or(made.bytes, |contents| contents.total().bytes);
-        self.recorded.push(RecordedBackup { id, taken: made.taken, bytes, revision });
+        let bytes = contents.map_or(backup.bytes, |contents| contents.total().bytes);
+        self.recorded.push(RecordedBackup { id, taken: backup.taken, bytes, revision });
         if self.recorded.len() > RECORDED_BACKUPS_MAX {
             let oldest = usize::from(self.is_held(&self.recorded[0]));
             self.recorded.remove(oldest);

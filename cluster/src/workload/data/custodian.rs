@@ -397,8 +397,8 @@ impl Custodian {
     /// Creates an error for this host's own data. If the error is not transient, it also aborts any move that involves
     /// this host.
     fn local_error(&self, kind: TroubleKind, reason: String) -> DataTrouble {
-        let of_move = if kind == TroubleKind::Failed { None } else { self.own_move() };
-        DataTrouble { kind, reason, of_move }
+        let related_move = if kind == TroubleKind::Failed { None } else { self.own_move() };
+        DataTrouble { kind, reason, of_move: related_move }
     }
 
     /// The move in progress, if this host is its source or its destination.

@@ -66,23 +66,23 @@ impl HealthCheck {
     /// Whether a response is a redirect. Frameworks send redirects before the application's own code runs.
     #[doc(hidden)]
     #[must_use]
-    pub fn is_redirect(answer: &[u8]) -> bool {
-        matches!(answer.strip_prefix(b"HTTP/1."), Some([_, b' ', b'3', ..]))
+    pub fn is_redirect(response: &[u8]) -> bool {
+        matches!(response.strip_prefix(b"HTTP/1."), Some([_, b' ', b'3', ..]))
     }
 
     /// Whether the first bytes of a response show that the replica is healthy.
     #[must_use]
-    pub fn is_passed(answer: &[u8]) -> bool {
-        matches!(answer.strip_prefix(b"HTTP/1."), Some([_, b' ', b'2' | b'3', ..]))
+    pub fn is_passed(response: &[u8]) -> bool {
+        matches!(response.strip_prefix(b"HTTP/1."), Some([_, b' ', b'2' | b'3', ..]))
     }
 
     /// Like [`Self::is_passed`], but returns a reason on failure. The reason quotes only the status of the response.
     ///
     /// # Errors
     /// Returns a description of the replica's response.
-    pub fn judge(answer: &[u8]) -> Result<(), String> {
-        match answer.strip_prefix(b"HTTP/1.") {
-            _ if Self::is_passed(answer) => Ok(()),
+    pub fn judge(response: &[u8]) -> Result<(), String> {
+        match response.strip_prefix(b"HTTP/1.") {
+            _ if Self::is_passed(response) => Ok(()),
             Some([_, b' ', status @ ..]) if status.iter().all(u8::is_ascii_digit) => {
                 Err(format!("with status {}", String::from_utf8_lossy(status)))
             }

@@ -218,10 +218,11 @@ mod tests {
 
     #[test]
     fn a_failure_keeps_the_end_of_the_output() {
-        let of = |output: Vec<String>| ReplicaFailure { output, ..ReplicaFailure::default() }.bounded().output;
-        let short = of((0..100).map(|line| format!("\u{1b}{line}")).collect());
+        let bounded_output =
+            |output: Vec<String>| ReplicaFailure { output, ..ReplicaFailure::default() }.bounded().output;
+        let short = bounded_output((0..100).map(|line| format!("\u{1b}{line}")).collect());
         assert_eq!((short.len(), short[19].as_str()), (20, "·99"));
-        let long = of(vec!["x".repeat(9_000); 100]);
+        let long = bounded_output(vec!["x".repeat(9_000); 100]);
         assert_eq!((long.len(), long[0].len()), (6, 300));
     }
 }

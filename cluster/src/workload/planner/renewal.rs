@@ -28,8 +28,8 @@ pub(super) fn replace_outdated_replica(facts: Facts<'_>) -> Answer {
     // A strict workload that is getting a lease is only replaced in place.
     let may_surge = surge > 0 && (facts.may_overlap() || only_node::chosen_node(facts).is_some());
     if may_surge && due > 0 {
-        let room = (facts.desired_replicas() + surge).saturating_sub(replicas.staying.len());
-        let found = node_choice::ready_nodes(facts, &replicas.staying, room.min(due));
+        let free_slots = (facts.desired_replicas() + surge).saturating_sub(replicas.staying.len());
+        let found = node_choice::ready_nodes(facts, &replicas.staying, free_slots.min(due));
         if !found.is_empty() {
             return Answer::Change(Change::Placed(found));
         }
@@ -49,9 +49,9 @@ fn count_due_replicas(facts: Facts<'_>) -> usize {
     if facts.is_held_back() {
         return usize::from(!has_replica_on_trial(facts));
     }
-    let of_other_revisions = facts.staying().filter(|node| !record.has_current(*node)).count();
+    let outdated_count = facts.staying().filter(|node| !record.has_current(*node)).count();
     let to_restart = facts.staying().filter(|node| record.awaits_restart(*node)).count();
-    of_other_revisions + to_restart.min(restart_budget(facts))
+    outdated_count + to_restart.min(restart_budget(facts))
 }
 
 /// How many more replicas may be restarted now.

@@ -114,11 +114,11 @@ fn departure(name: &Name, node: NodeId, known: &KnownReplica, report: &WorkloadR
         return None;
     }
     let failure = report.conditions.get(name).and_then(|condition| condition.failure.as_ref());
-    let of_program = failure.map(|failure| (failure.version, failure.at, &failure.reason));
+    let program_failure = failure.map(|failure| (failure.version, failure.at, &failure.reason));
     // This also covers a replica that its keeper stopped because the lease was lost.
-    let of_replica = report.replicas.get(name).and_then(|replica| replica.fault());
-    let of_replica = of_replica.map(|(at, reason)| (known.version, *at, reason));
-    match of_program.into_iter().chain(of_replica).find(|(_, at, _)| *at > known.since) {
+    let replica_failure = report.replicas.get(name).and_then(|replica| replica.fault());
+    let replica_failure = replica_failure.map(|(at, reason)| (known.version, *at, reason));
+    match program_failure.into_iter().chain(replica_failure).find(|(_, at, _)| *at > known.since) {
         Some((version, at, reason)) => {
             Some(Observation::Failed { node, epoch, version, at, reason: bounded_reason(reason) })
         }

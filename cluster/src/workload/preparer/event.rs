@@ -69,14 +69,14 @@ impl Duties {
     }
 
     pub(super) fn jobs(&self) -> impl Iterator<Item = Job> {
-        let of_workloads = self.workloads.iter().flat_map(|(name, duty)| {
+        let workload_jobs = self.workloads.iter().flat_map(|(name, duty)| {
             let added = duty.added;
             let revision = move |number: &u32| Job::Revision { workload: name.clone(), added, number: *number };
             let original = duty.order.map(|_| Job::Original { workload: name.clone(), added });
             original.into_iter().chain(duty.revisions.iter().map(revision))
         });
         let volumes = if self.volumes.is_empty() { None } else { Some(Job::HoldVolumes) };
-        [Job::Engine].into_iter().chain(volumes).chain(of_workloads).chain([Job::CleanUp])
+        [Job::Engine].into_iter().chain(volumes).chain(workload_jobs).chain([Job::CleanUp])
     }
 }
 

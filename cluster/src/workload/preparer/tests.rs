@@ -90,10 +90,10 @@ impl Fixture {
         self.on(Event::Changed { duties })
     }
 
-    fn run(&mut self, until: u64, answer: impl Fn(&Job, bool) -> Option<Outcome>) -> &mut Self {
+    fn run(&mut self, until: u64, respond: impl Fn(&Job, bool) -> Option<Outcome>) -> &mut Self {
         let until = MonotonicTime(until * 1_000_000_000);
         loop {
-            let answered = |(index, (job, pulls)): (usize, &(Job, bool))| Some((index, answer(job, *pulls)?));
+            let answered = |(index, (job, pulls)): (usize, &(Job, bool))| Some((index, respond(job, *pulls)?));
             if let Some((index, outcome)) = self.waiting.iter().enumerate().find_map(answered) {
                 let (job, _) = self.waiting.remove(index);
                 self.on(Event::Ended { job, outcome });
@@ -276,8 +276,8 @@ fn an_original_is_given_back_once_and_nothing_starts_meanwhile() {
     fixture.waiting.clear();
     fixture.on(Event::Ended { job: original(), outcome: found(OriginalState::Running) });
     assert!(!fixture.may_start(1));
-    let answer =
+    let respond =
         |job: &Job, _| Some(if *job == original() { found(OriginalState::GivenBack) } else { success_outcome(job) });
-    fixture.run(50, answer).on(Event::EngineChanged).run(100, answer);
+    fixture.run(50, respond).on(Event::EngineChanged).run(100, respond);
     assert_eq!(fixture.times(&original(), false), [0, 5]);
 }

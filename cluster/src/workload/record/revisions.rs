@@ -25,14 +25,14 @@ impl WorkloadRecord {
         if !self.history.revisions.is_empty() {
             return Cow::Borrowed(&self.history);
         }
-        let made = self.made;
+        let created_at = self.made;
         let template = Template::of(&self.spec);
         let first = Revision {
             number: 1,
-            made,
+            made: created_at,
             template,
             previous: None,
-            proven: Some(made),
+            proven: Some(created_at),
             check_origin: CheckOrigin::Released,
         };
         Cow::Owned(History {

@@ -92,17 +92,17 @@ pub fn request(address: &HttpAddress) -> String {
 
 /// Evaluates the start of a response. Returns `None` if more bytes are needed.
 #[must_use]
-pub fn judge(mut answer: &[u8]) -> Option<Verdict> {
+pub fn judge(mut response: &[u8]) -> Option<Verdict> {
     // A gRPC server does not speak HTTP/1.1, and opens with its SETTINGS frame (RFC 9113, 3.4).
-    if let [0, _, _, 4, 0, 0, 0, 0, 0, ..] = answer {
+    if let [0, _, _, 4, 0, 0, 0, 0, 0, ..] = response {
         return Some(Ok(()));
     }
     loop {
-        let status = answer.get(..12)?.strip_prefix(b"HTTP/1.").and_then(|rest| str::from_utf8(&rest[2..]).ok());
+        let status = response.get(..12)?.strip_prefix(b"HTTP/1.").and_then(|rest| str::from_utf8(&rest[2..]).ok());
         let Some(status) = status.and_then(|digits| digits.parse::<u16>().ok()) else {
             return Some(Err("its response is not plain HTTP".to_owned()));
         };
-        answer = &answer[answer.windows(4).position(|bytes| bytes == b"\r\n\r\n")? + 4..];
+        response = &response[response.windows(4).position(|bytes| bytes == b"\r\n\r\n")? + 4..];
         match status {
             100..200 => {}
             // A program that does not support HEAD returns 501.
@@ -168,7 +168,7 @@ mod tests {
     // `link_serves_custom_error_page_until_service_runs`.
     #[test]
     fn only_a_final_response_without_a_server_error_counts_as_online() {
-        for (answer, expected) in [
+        for (response, expected) in [
             ("HTTP/1.1 2", None),
             ("HTTP/1.1 200 OK\r\n", None),
             ("HTTP/1.0 404 Not Found\r\n\r\n", Some(true)),
@@ -178,7 +178,7 @@ mod tests {
             ("SSH-2.0-OpenSSH_9.2\r\n", Some(false)),
             ("\0\0\0\x04\0\0\0\0\0", Some(true)),
         ] {
-            assert_eq!(judge(answer.as_bytes()).map(|verdict| verdict.is_ok()), expected, "{answer:?}");
+            assert_eq!(judge(response.as_bytes()).map(|verdict| verdict.is_ok()), expected, "{response:?}");
         }
     }
 

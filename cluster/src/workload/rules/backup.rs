@@ -219,7 +219,7 @@ fn advance(known: &mut WorkloadRecord, entry: Entry, step: BackupStep, verify_da
         (BackupStep::Ended { run: id, mut result }, Some(run)) if run.id == id => {
             let ended = Attempt { version: run.id, began: run.began, node: run.node(), verify_days };
             backups.run = None;
-            let contents = result.as_mut().ok().and_then(|made| made.contents.take());
+            let contents = result.as_mut().ok().and_then(|backup| backup.contents.take());
             let previous = backups.log.last.clone();
             record_result(&mut backups.log, entry, ended, result);
             if let Some(contents) = contents
@@ -315,23 +315,23 @@ fn record_result(log: &mut BackupLog, entry: Entry, ended: Attempt, result: Back
         log.requested = None;
         log.verification.is_repair_requested = false;
     }
-    let result = result.and_then(|mut made| {
-        let Some(check) = made.check.take() else { return Ok(made) };
-        let is_incomplete = matches!(&*check, CheckOutcome::Damaged(damage) if damage.includes(&made.snapshot));
+    let result = result.and_then(|mut backup| {
+        let Some(check) = backup.check.take() else { return Ok(backup) };
+        let is_incomplete = matches!(&*check, CheckOutcome::Damaged(damage) if damage.includes(&backup.snapshot));
         log.verification.record(*check, entry.at, verify_days);
         // Record an incomplete backup as a failure, so that it is retried soon and the missing data is uploaded.
-        if is_incomplete { Err(BackupError::incomplete()) } else { Ok(made) }
+        if is_incomplete { Err(BackupError::incomplete()) } else { Ok(backup) }
     });
     match result {
-        Ok(made) => {
-            let made = MadeBackup {
-                snapshot: cleaned(&made.snapshot, SNAPSHOT_CHARS_MAX),
-                taken: made.taken.min(entry.at),
-                warning: made.warning.map(|warning| cleaned(&warning, DATA_REASON_BYTES_MAX)),
+        Ok(reported) => {
+            let backup = MadeBackup {
+                snapshot: cleaned(&reported.snapshot, SNAPSHOT_CHARS_MAX),
+                taken: reported.taken.min(entry.at),
+                warning: reported.warning.map(|warning| cleaned(&warning, DATA_REASON_BYTES_MAX)),
                 contents: None,
-                ..made
+                ..reported
             };
-            log.last = Some(LastBackup { began, ended: entry.at, node, made });
+            log.last = Some(LastBackup { began, ended: entry.at, node, made: backup });
             log.failure = None;
         }
         Err(BackupError { cause, reason }) => {

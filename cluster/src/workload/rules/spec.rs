@@ -241,7 +241,8 @@ fn check_conflicts(
     check_level_1(count, level_1::WORKLOADS_MAX, "workloads", cluster)?;
     let has_many_addresses = spec.http_consumers().any(|(_, addresses)| addresses.are_too_many_for_level_1());
     let is_past_level_1 = count > level_1::WORKLOADS_MAX || has_many_addresses;
-    let sum = |of: fn(&WorkloadSpec) -> usize| of(spec) + others().map(|(_, known)| of(known)).sum::<usize>();
+    let sum =
+        |measure: fn(&WorkloadSpec) -> usize| measure(spec) + others().map(|(_, known)| measure(known)).sum::<usize>();
     // Below format level 5, a strict workload on one node also counts as a lease, because old log entries must replay
     // with the same result.
     let leases = if cluster.check_level(Level(5)).is_ok() {

@@ -18,7 +18,7 @@ pub struct KillReason {
 }
 
 impl KillReason {
-    pub(super) fn is_written_as(failure: &str) -> bool {
+    pub(super) fn matches_message(failure: &str) -> bool {
         failure.starts_with(KILLED)
     }
 }

@@ -146,7 +146,7 @@ impl ReplicaReport {
     /// When and why a replica was killed during a planned stop.
     #[must_use]
     pub fn kill(&self) -> Option<&(WallTime, String)> {
-        self.failure.as_ref().filter(|(_, why)| KillReason::is_written_as(why))
+        self.failure.as_ref().filter(|(_, why)| KillReason::matches_message(why))
     }
 
     /// When and why a replica failed. The next replica on this node may fail in the same way.

@@ -54,11 +54,11 @@ impl NodeCommitter {
     }
 
     pub(super) fn failure(&self) -> Option<StoreError> {
-        let of_commit = lock(&self.failure).clone();
+        let commit_failure = lock(&self.failure).clone();
         // The database can also be closed outside a commit, by a failed read.
         let is_final = |failure: &StoreError| !failure.is_full();
-        let of_latch = self.latch().failure().cloned();
-        of_commit.clone().filter(is_final).or(of_latch).or(of_commit)
+        let latch_failure = self.latch().failure().cloned();
+        commit_failure.clone().filter(is_final).or(latch_failure).or(commit_failure)
     }
 
     pub(super) fn postponed_while_full(&self, done: Done) -> Done {

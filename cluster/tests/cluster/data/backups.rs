@@ -98,8 +98,8 @@ fn owner_delegates_a_backup_to_its_standby_and_only_they_get_the_password() {
     assert_eq!([task(&fixture, A), task(&fixture, B)], [None, Some(Task::BackUpCopy)]);
 
     // The host's clock is far ahead.
-    let made = MadeBackup { taken: WallTime(u64::MAX), ..MadeBackup::default() };
-    advance(&mut fixture, BackupStep::Ended { run, result: Ok(made) });
+    let backup = MadeBackup { taken: WallTime(u64::MAX), ..MadeBackup::default() };
+    advance(&mut fixture, BackupStep::Ended { run, result: Ok(backup) });
     let backups = &fixture.record().backups;
     let last = backups.log.last.as_ref().unwrap();
     assert!(backups.run.is_none() && backups.log.requested.is_none());
@@ -189,8 +189,8 @@ fn one_host_backs_up_the_images_of_a_stateless_workload_until_it_is_missing_one(
     let mut fixture = site_with_own_image();
     assert!(fixture.record().backups.log.requested.is_some());
     let missing_image = || Err(BackupError::new(BackupCause::Data, "the backup lacks the image"));
-    let made = || Ok(MadeBackup::default());
-    for (host, result) in [(A, locked()), (A, made()), (A, missing_image()), (B, made()), (B, made())] {
+    let success = || Ok(MadeBackup::default());
+    for (host, result) in [(A, locked()), (A, success()), (A, missing_image()), (B, success()), (B, success())] {
         let run = begin(&mut fixture);
         assert_eq!(hosts_with_password(&fixture), [host], "{result:?}");
         assert_eq!(task(&fixture, host), Some(Task::BackUpData));
@@ -244,8 +244,8 @@ fn back_up_files(fixture: &mut Fixture, run: Version, snapshot: &str, files: u64
     let totals = Totals { files, bytes: files << 20 };
     let size = RootSize { all: totals, lasting: totals, ..RootSize::empty(fixture.record().data_roots().remove(0)) };
     let contents = Some(Box::new(Contents { roots: vec![size], ..Contents::default() }));
-    let made = MadeBackup { snapshot: snapshot.to_owned(), bytes: totals.bytes, contents, ..MadeBackup::default() };
-    advance(fixture, BackupStep::Ended { run, result: Ok(made) });
+    let backup = MadeBackup { snapshot: snapshot.to_owned(), bytes: totals.bytes, contents, ..MadeBackup::default() };
+    advance(fixture, BackupStep::Ended { run, result: Ok(backup) });
 }
 
 fn held_snapshot(fixture: &Fixture) -> Option<String> {

@@ -174,8 +174,8 @@ fn check_level_5(golden: &mut Golden) {
         is_located: false,
     };
     let check = Some(Box::new(CheckOutcome::Damaged(damage.clone())));
-    let made = MadeBackup { check, contents: Some(Box::new(contents.clone())), ..made() };
-    let steps = [(name("api"), BackupStep::Ended { run: Version(8), result: Ok(made) })].into();
+    let completed = MadeBackup { check, contents: Some(Box::new(contents.clone())), ..made() };
+    let steps = [(name("api"), BackupStep::Ended { run: Version(8), result: Ok(completed) })].into();
     for (what, action) in [
         ("set.verify-days", BackupAction::Set(Box::new(BackupTarget { verify_days: Some(90), ..target() }))),
         ("advance.checked", BackupAction::Advance { settings: Version(5), steps }),

@@ -133,8 +133,12 @@ impl Sink {
             return false;
         }
         let Some(credit) = &self.tether.credit else { return self.tether.drains() };
-        let has_room = credit.used_bytes() < FLOW_BUDGET_BYTES;
-        if self.tether.drains() { has_room || self.tether.is_in_handover() } else { has_room && !self.is_on_lane }
+        let has_capacity = credit.used_bytes() < FLOW_BUDGET_BYTES;
+        if self.tether.drains() {
+            has_capacity || self.tether.is_in_handover()
+        } else {
+            has_capacity && !self.is_on_lane
+        }
     }
 
     fn keep(&mut self, slices: &[IoSlice<'_>]) -> usize {

@@ -118,8 +118,8 @@ impl Tether {
     pub(super) fn poll_is_detached(&self) -> Poll<bool> {
         let end = |flags: u8| {
             let is_marked = flags & MARKED != 0;
-            let awaits_answer = flags & NAMED != 0 && flags & DRAINS == 0;
-            if is_marked || awaits_answer { None } else { Some(flags | ENDED) }
+            let awaits_response = flags & NAMED != 0 && flags & DRAINS == 0;
+            if is_marked || awaits_response { None } else { Some(flags | ENDED) }
         };
         match self.flags.fetch_update(Ordering::SeqCst, Ordering::SeqCst, end) {
             Ok(_) => Poll::Ready(false),
@@ -171,11 +171,11 @@ mod tests {
 
     #[test]
     fn flow_in_handover_waits_for_the_peers_response() {
-        for (answer, is_detached) in [(Tether::stop as fn(&Tether), true), (Tether::drain, false)] {
+        for (respond, is_detached) in [(Tether::stop as fn(&Tether), true), (Tether::drain, false)] {
             let tether = Tether::default();
             assert!(tether.name());
             assert_eq!(tether.poll_is_detached(), Poll::Pending);
-            answer(&tether);
+            respond(&tether);
             assert_eq!(tether.poll_is_detached(), Poll::Ready(is_detached));
         }
     }

@@ -237,9 +237,9 @@ impl Shared {
         for (buffer, meta) in buffers.iter().zip(meta) {
             let address = canonical(meta.addr);
             let Some(peer) = peers.get_mut(&address) else { continue };
-            let is_answer =
+            let is_response =
                 peer.probe.take_if(|probe| probe.is_answered_by(&buffer[..meta.len.min(buffer.len())])).is_some();
-            let event = if is_answer { Event::ProbeAnswered } else { Event::ReceivedUdp };
+            let event = if is_response { Event::ProbeAnswered } else { Event::ReceivedUdp };
             self.handle(now, address, peer, event);
         }
     }
@@ -301,8 +301,8 @@ impl UdpSocket for OutboundSocket {
         if !peers.contains_key(&address) && peers.len() >= FALLBACK_ADDRESSES_MAX {
             peers.retain(|_, peer| !peer.fallback.is_idle());
         }
-        let has_room = peers.len() < FALLBACK_ADDRESSES_MAX || peers.contains_key(&address);
-        let outbox = has_room.then(|| peers.entry(address).or_default()).and_then(|peer| {
+        let has_capacity = peers.len() < FALLBACK_ADDRESSES_MAX || peers.contains_key(&address);
+        let outbox = has_capacity.then(|| peers.entry(address).or_default()).and_then(|peer| {
             shared.handle(shared.clock.now(), address, peer, Event::Sent);
             let first = transmit.contents.first().copied().unwrap_or_default();
             if packet::begins_connection(first) && transmit.contents.len() <= HANDSHAKE_BYTES_MAX {

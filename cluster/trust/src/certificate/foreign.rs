@@ -128,8 +128,8 @@ mod tests {
         let key = KeyPair::generate().unwrap();
         params.distinguished_name.push(DnType::CommonName, name);
         change(&mut params);
-        let made = issuer.map_or_else(|| params.self_signed(&key), |(_, issuer)| params.signed_by(&key, issuer));
-        (made.unwrap().der().clone(), Issuer::new(params, key))
+        let signed = issuer.map_or_else(|| params.self_signed(&key), |(_, issuer)| params.signed_by(&key, issuer));
+        (signed.unwrap().der().clone(), Issuer::new(params, key))
     }
 
     #[test]
@@ -160,7 +160,7 @@ mod tests {
         ];
         let now = UnixTime::since_unix_epoch(Duration::from_hours(500_000));
         for (case, chain, trusted, is_valid) in table {
-            let chain: Vec<_> = chain.iter().map(|made| made.0.clone()).collect();
+            let chain: Vec<_> = chain.iter().map(|issued| issued.0.clone()).collect();
             let trusted = std::slice::from_ref(&trusted.0);
             let verified = verify_foreign_chain(&chain[0], &chain[1..], trusted, webpki::ALL_VERIFICATION_ALGS, now);
             assert_eq!(verified.is_ok(), is_valid, "{case}: {verified:?}");

@@ -111,13 +111,13 @@ impl Access {
                     Request::Change | Request::Start => engines.change(|truth| act(engines, truth)),
                 })
             });
-            let answer = async {
+            let response = async {
                 let is_lost = request != Request::Read && fault == Some(EngineFault::LostAnswers);
-                let answer = work.await.expect("the engine does not panic").filter(|_| !is_lost);
-                if let Some(answer) = answer { answer } else { pending().await }
+                let response = work.await.expect("the engine does not panic").filter(|_| !is_lost);
+                if let Some(response) = response { response } else { pending().await }
             };
             let unanswered = |_| Err(EngineError::new(EngineErrorKind::Unanswered, "the engine has not answered"));
-            timeout(CALL_TIMEOUT, answer).await.unwrap_or_else(unanswered)
+            timeout(CALL_TIMEOUT, response).await.unwrap_or_else(unanswered)
         })
     }
 
@@ -148,9 +148,9 @@ impl Access {
                     stream.shutdown().await?;
                     stream.read_u8().await
                 };
-                let answer = timeout(CALL_TIMEOUT, pending_request).await.ok().and_then(Result::ok);
-                is_there = answer == Some(1);
-                may_appear = may_appear || answer.is_none();
+                let response = timeout(CALL_TIMEOUT, pending_request).await.ok().and_then(Result::ok);
+                is_there = response == Some(1);
+                may_appear = may_appear || response.is_none();
             }
         }
         match (is_there, may_appear) {

@@ -72,15 +72,15 @@ impl Ingress {
         let (Connection::Stream(mut stream) | Connection::Http2(mut stream)) = connection;
         // If the request is not accepted, the next read reports why.
         let _ = stream.write_all(VISIT.as_bytes()).await;
-        let mut answer = Vec::new();
-        while !answer.ends_with(b"\r\n\r\n") {
+        let mut response = Vec::new();
+        while !response.ends_with(b"\r\n\r\n") {
             match stream.read_u8().await {
-                Ok(byte) => answer.push(byte),
+                Ok(byte) => response.push(byte),
                 Err(_) if stream.was_refused() => return Err(Unanswered::Refused),
                 Err(error) => return Err(Unanswered::Sent(error.to_string())),
             }
         }
-        assert!(answer.starts_with(b"HTTP/1.1 200"), "{answer:?}");
+        assert!(response.starts_with(b"HTTP/1.1 200"), "{response:?}");
         self.forwarder.http1.as_ref().unwrap().put(stream);
         Ok((200, ()))
     }

@@ -36,9 +36,9 @@ fn one_host_backs_up_images_and_another_takes_over_when_it_dies() {
 
         set_backups(&world, LATE).await;
         expect(&world, "the first backup", 120, || record(&world).backups.log.last.is_some()).await;
-        let made = record(&world).backups.log.last.unwrap().made;
-        let source = RestoreSource::Backup { snapshot: made.snapshot };
-        let action = RestoreAction::Begin(RestoreOrder { taken: made.taken, source, directory: None });
+        let backup = record(&world).backups.log.last.unwrap().made;
+        let source = RestoreSource::Backup { snapshot: backup.snapshot };
+        let action = RestoreAction::Begin(RestoreOrder { taken: backup.taken, source, directory: None });
         change(&world, WorkloadAction::Restore { name: api(), action }).await;
         expect(&world, "the restore ends", 120, || record(&world).restores.outcome.is_some()).await;
         assert!(record(&world).restores.outcome.unwrap().result.is_ok());

@@ -125,7 +125,7 @@ async fn answers(world: &World, version: &str) {
 /// duplicates removed. `-` stands for a request that failed or took too long.
 async fn served_during(network: SimNetwork, work: impl Future<Output = ()>) -> Vec<String> {
     let requests = RefCell::new(JoinSet::new());
-    let visitors = async {
+    let clients = async {
         loop {
             let sent = Instant::now();
             let visiting = timeout(WAIT_MAX, visit(network.clone()));
@@ -136,7 +136,7 @@ async fn served_during(network: SimNetwork, work: impl Future<Output = ()>) -> V
     tokio::select! {
         biased;
         () = Box::pin(work) => {}
-        () = visitors => {}
+        () = clients => {}
     }
     let mut visits = requests.into_inner().join_all().await;
     visits.sort();

@@ -307,7 +307,7 @@ impl Pair {
         }
         self.acknowledged = self.acknowledged.max(sent.and_then(Result::ok).as_ref().and_then(generation));
         self.look(began).await?;
-        self.look_at_listed().await?;
+        self.restore_listed_copies().await?;
         // The leader relies on the standby's report.
         let standby = &mut self.standby;
         let record = must("stand_by", standby.site.stand_by(&standby.port.files(), WORKLOAD, self.term, None).await)?;
@@ -356,7 +356,7 @@ impl Pair {
     }
 
     /// Restores what each host would list after a power cut.
-    async fn look_at_listed(&mut self) -> Result<(), Finding> {
+    async fn restore_listed_copies(&mut self) -> Result<(), Finding> {
         if self.ages.is_empty() {
             return Ok(());
         }

@@ -28,8 +28,8 @@ impl Shop {
         change(&self.world, WorkloadAction::Restore { name: name(), action }).await;
     }
 
-    async fn begin_restore(&self, source: RestoreSource, taken: WallTime, moment: &Image) {
-        self.world.data.allow_restore(host(A), moment.clone());
+    async fn begin_restore(&self, source: RestoreSource, taken: WallTime, image: &Image) {
+        self.world.data.allow_restore(host(A), image.clone());
         self.order_restore(RestoreAction::Begin(RestoreOrder { taken, source, directory: None })).await;
     }
 
@@ -39,12 +39,12 @@ impl Shop {
     }
 
     /// Restores a restore point on `a`, and waits until the workload has started with exactly these files.
-    pub(super) async fn restores(&mut self, source: RestoreSource, taken: WallTime, moment: &Image) {
+    pub(super) async fn restores(&mut self, source: RestoreSource, taken: WallTime, image: &Image) {
         let starts = self.starts();
-        self.begin_restore(source, taken, moment).await;
+        self.begin_restore(source, taken, image).await;
         assert_eq!(self.restore_result().await, Ok(Restored::default()));
         self.until("the workload restarts", 60, |shop| shop.starts() > starts).await;
-        assert_eq!(self.world.data.starts(starts)[0].files.difference(moment), "");
+        assert_eq!(self.world.data.starts(starts)[0].files.difference(image), "");
         self.stays("the workload keeps writing", 3, |shop| shop.runs_on(A)).await;
     }
 

@@ -53,15 +53,15 @@ impl Shop {
         assert_eq!((self.failure().await, self.losses()), (None, 0));
     }
 
-    async fn reach(&mut self, moment: FaultPoint) {
-        let is_reached = |shop: &Self| match moment {
+    async fn reach(&mut self, fault_point: FaultPoint) {
+        let is_reached = |shop: &Self| match fault_point {
             FaultPoint::Ordered => true,
             FaultPoint::Sending => shop.world.data.is_frozen(host(A)) || shop.step() != Some(ChangeStep::Copying),
             FaultPoint::Closed => shop.step() == Some(ChangeStep::Stopping),
             FaultPoint::Stopped => !shop.runs_on(A),
             FaultPoint::Committed => shop.ownership().owner == shop.id(B),
         };
-        self.catch(&format!("the move is {moment:?}"), 30, is_reached).await;
+        self.catch(&format!("the move is {fault_point:?}"), 30, is_reached).await;
     }
 }
 
@@ -107,11 +107,11 @@ fn a_stopped_workload_moves_and_stays_stopped() {
 fn cancelled_move_leaves_workload_on_its_owner() {
     run(|| async {
         let mut shop = Shop::new(5_104).await;
-        for moment in [FaultPoint::Ordered, FaultPoint::Sending, FaultPoint::Closed] {
+        for fault_point in [FaultPoint::Ordered, FaultPoint::Sending, FaultPoint::Closed] {
             shop.begin_move(B).await;
-            shop.reach(moment).await;
+            shop.reach(fault_point).await;
             shop.order(DataOrder::Cancel).await;
-            assert!(shop.failure().await.is_some(), "{moment:?}");
+            assert!(shop.failure().await.is_some(), "{fault_point:?}");
             shop.settles(A, B).await;
         }
         shop.moves_quickly(A, B).await;
@@ -141,18 +141,18 @@ fn move_to_host_with_full_disk_is_aborted() {
 }
 
 fn survives(victim: Victim) {
-    let moments =
+    let fault_points =
         [FaultPoint::Ordered, FaultPoint::Sending, FaultPoint::Closed, FaultPoint::Stopped, FaultPoint::Committed];
-    for (number, moment) in moments.into_iter().enumerate() {
+    for (number, fault_point) in fault_points.into_iter().enumerate() {
         let mut outages = [Outage::Crash, Outage::Cut];
         outages.rotate_left((number + victim as usize) % 2);
         for outage in outages.into_iter().take(cases(1, 2)) {
             run(move || async move {
-                println!("{victim:?}: {outage:?} when the move is {moment:?}");
+                println!("{victim:?}: {outage:?} when the move is {fault_point:?}");
                 let relays = if victim == Victim::Leader { Role::Control } else { Role::Relay };
                 let mut shop = Shop::with(5_110 + number as u64, relays, |_| {}).await;
                 shop.begin_move(B).await;
-                shop.reach(moment).await;
+                shop.reach(fault_point).await;
                 let index = [A, B, shop.world.leader().unwrap()][victim as usize];
                 shop.interrupt(index, outage).await;
                 // The workload runs again without the failed host, unless that host owns the data.

@@ -190,13 +190,13 @@ mod tests {
         let (_sender, output) = mpsc::channel(1);
         Frame::Input(vec![0; 100].into()).write(&mut client).await.unwrap();
         let command = StartedCommand { input: Box::pin(input), output, control: control.clone() };
-        let attending = tokio::spawn(async { serve_session(host, command, &"db".parse().unwrap()).await });
+        let session = tokio::spawn(async { serve_session(host, command, &"db".parse().unwrap()).await });
         for _ in 0..2_000 {
             assert_eq!(Frame::read(&mut client).await.unwrap(), Frame::Beat);
         }
         assert!(lock(&control.0).is_empty(), "there is no time limit");
         drop(client);
-        timeout(HEARTBEAT_INTERVAL + 2 * HANG_UP_GRACE, attending).await.unwrap().unwrap();
+        timeout(HEARTBEAT_INTERVAL + 2 * HANG_UP_GRACE, session).await.unwrap().unwrap();
         assert_eq!(*lock(&control.0), ["hang up", "kill"]);
     }
 

@@ -92,8 +92,8 @@ impl ApiState {
         let query = &call.filters();
         if self.consensus().is_err() && !call.forwarded {
             let address = query.with("node", "").address("/api/console/explain");
-            if let Some(answer) = self.forward_to_control(&address).await {
-                return answer;
+            if let Some(response) = self.forward_to_control(&address).await {
+                return response;
             }
         }
         let output = self.overview(true).await?;

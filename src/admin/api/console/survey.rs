@@ -53,7 +53,7 @@ struct PolledNode<T> {
 
 impl<T> PolledNode<T> {
     fn recent_response(&self) -> Option<&Answer<T>> {
-        self.response.as_ref().filter(|(at, _)| at.elapsed() < RESPONSE_AGE_MAX).map(|(_, answer)| answer)
+        self.response.as_ref().filter(|(at, _)| at.elapsed() < RESPONSE_AGE_MAX).map(|(_, response)| response)
     }
 
     const fn has_failed(&self) -> bool {
@@ -136,8 +136,8 @@ impl<T: Send + Sync + 'static> Survey<T> {
             tokio::spawn(async move {
                 let permits = if is_retry { &shared.retry_permits } else { &shared.permits };
                 let _permit = permits.acquire().await;
-                let answer = request.await;
-                let response = Some((Instant::now(), answer));
+                let result = request.await;
+                let response = Some((Instant::now(), result));
                 lock(&shared.nodes).insert(node, PolledNode { is_pending: false, response });
                 shared.responded.notify_waiters();
             });
@@ -173,11 +173,11 @@ mod tests {
             };
             for refresh in 0..60 {
                 let started = Instant::now();
-                let answers = survey.poll_nodes(NodeId(0), (0..=live.0).map(NodeId).collect(), request).await;
+                let responses = survey.poll_nodes(NodeId(0), (0..=live.0).map(NodeId).collect(), request).await;
                 if refresh >= 10 {
                     let is_fresh =
-                        matches!(answers.get(&live), Some(Answer::Given(at)) if at.elapsed() < 2 * FLEET_AGE);
-                    assert!(is_fresh, "{dead} dead nodes, refresh {refresh}: {answers:?}");
+                        matches!(responses.get(&live), Some(Answer::Given(at)) if at.elapsed() < 2 * FLEET_AGE);
+                    assert!(is_fresh, "{dead} dead nodes, refresh {refresh}: {responses:?}");
                     assert!(started.elapsed().is_zero() || failure_seconds == 600, "the page waited for a dead node");
                 }
                 sleep(Duration::from_secs(1)).await;

@@ -83,8 +83,8 @@ impl ApiState {
         let address = format!("/api/console/trace/{trace}");
         let mut warnings = Vec::new();
         if self.consensus().is_err() && !call.forwarded {
-            if let Some(answer) = self.forward_to_control(&address).await {
-                return answer;
+            if let Some(response) = self.forward_to_control(&address).await {
+                return response;
             }
             let name = &self.context().name;
             warnings.push(format!("no control node is reachable, so this is only the local view of {name}"));

@@ -130,12 +130,12 @@ impl ApiState {
             target: (link.spec.target, Some(link.spec.target_address.as_str())),
             age: Some(now.since(link.made)),
         });
-        let answers = self.combine_responses(others, own, Some(&*state));
-        Ok(data(links::links(&definitions.collect::<Vec<_>>(), &answers, &call.filters())).warn(warning))
+        let responses = self.combine_responses(others, own, Some(&*state));
+        Ok(data(links::links(&definitions.collect::<Vec<_>>(), &responses, &call.filters())).warn(warning))
     }
 
     async fn own_links_page(&self, call: &ApiRequest) -> Output {
-        let answers = self.combine_responses(BTreeMap::new(), self.link_report().await, None);
+        let responses = self.combine_responses(BTreeMap::new(), self.link_report().await, None);
         let me = self.context().me;
         let accepted = self.context().snapshot();
         let known = accepted.iter().flat_map(|accepted| &accepted.content.links);
@@ -151,7 +151,7 @@ impl ApiState {
             age: None,
         });
         let definitions: Vec<_> = definitions.collect();
-        data(links::links(&definitions, &answers, &call.filters()))
+        data(links::links(&definitions, &responses, &call.filters()))
     }
 
     pub(super) async fn node_balancers_page(&self, _: &ApiRequest) -> ApiResult {
@@ -203,14 +203,14 @@ impl ApiState {
             }
         }
         let nodes = definitions.iter().map(|definition| definition.node).collect();
-        let answers = self.poll_balancers(&self.cache.addresses, nodes, &state).await?;
+        let responses = self.poll_balancers(&self.cache.addresses, nodes, &state).await?;
         let status = self.recent_status().await;
-        let findings = Findings { answers: &answers, certificates: Some(&status.certificates), now: status.now };
+        let findings = Findings { answers: &responses, certificates: Some(&status.certificates), now: status.now };
         Ok(data(findings.page(definitions, &call.filters())).warn(warning))
     }
 
     async fn own_addresses_page(&self, call: &ApiRequest) -> Output {
-        let answers = self.combine_responses(BTreeMap::new(), self.node_balancers().await, None);
+        let responses = self.combine_responses(BTreeMap::new(), self.node_balancers().await, None);
         let node = self.context().me;
         let accepted = self.context().snapshot();
         let routes = accepted.iter().flat_map(|accepted| route::all(&accepted.content.workloads));
@@ -220,7 +220,7 @@ impl ApiState {
             is_link: !route.view.own.leads_to_replica(),
             address: route.address.clone(),
         });
-        let findings = Findings { answers: &answers, certificates: None, now: self.context().wall() };
+        let findings = Findings { answers: &responses, certificates: None, now: self.context().wall() };
         data(findings.page(definitions.collect(), &call.filters()))
     }
 
@@ -248,8 +248,8 @@ impl ApiState {
             }
         }
         let nodes = definitions.iter().map(|(node, _)| *node).collect();
-        let answers = self.poll_balancers(&self.cache.balancers, nodes, &state).await?;
-        Ok(data(balancers::balancers(&definitions, &answers, &call.filters())).warn(warning))
+        let responses = self.poll_balancers(&self.cache.balancers, nodes, &state).await?;
+        Ok(data(balancers::balancers(&definitions, &responses, &call.filters())).warn(warning))
     }
 
     async fn own_balancers_page(&self, call: &ApiRequest) -> Output {

@@ -147,7 +147,7 @@ impl ApiState {
         if !call.forwarded {
             match self.forward_to_control(&filters.address(&call.path)).await {
                 Some(Err(failure)) if is_unknown_request(&failure) => {}
-                Some(answer) => return answer,
+                Some(response) => return response,
                 None => {}
             }
         }
@@ -173,7 +173,7 @@ impl ApiState {
             parts.retain(|node, (_, part)| present.contains(node) || part.has_data(context.wall()));
             present.iter().chain(parts.keys()).copied().collect_set()
         };
-        let answers = self.poll_reports(state, workload, &viewed, with_former()).await?;
+        let responses = self.poll_reports(state, workload, &viewed, with_former()).await?;
 
         let mut contributors = Vec::new();
         let own = self.own_usage(workload);
@@ -186,7 +186,7 @@ impl ApiState {
         for node in others {
             let last = lock(&viewed.parts).get(&node).cloned();
             let is_recent = last.as_ref().is_some_and(|(at, _)| context.now().duration_since(*at) < REPORT_AGE_MAX);
-            let reachability = match answers.get(&node) {
+            let reachability = match responses.get(&node) {
                 Some(Answer::OlderRelease) => Reachability::OlderRelease,
                 Some(Answer::Given(_)) | None if is_recent => Reachability::Reachable,
                 _ => Reachability::Unreachable,
@@ -227,7 +227,7 @@ impl ApiState {
                 self.cache.usage.search.poll_nodes(context.me, rest, search_request).await;
             }
         };
-        let (answers, ()) = tokio::join!(viewed.survey.poll_nodes(context.me, nodes, request), search);
-        Ok(answers)
+        let (responses, ()) = tokio::join!(viewed.survey.poll_nodes(context.me, nodes, request), search);
+        Ok(responses)
     }
 }

@@ -30,7 +30,7 @@ impl ApiState {
         let path = endpoint::WORKLOAD_PLAN_OF_LEADER.pattern.path_with(&call.parameter);
         let failure = match self.get_from_leader(&path).await {
             Some(Err(failure)) if is_unknown_request(&failure) => too_old("the leader"),
-            Some(answer) => return answer,
+            Some(response) => return response,
             None => no_leader(),
         };
         // An error about a mistyped name is more useful, and does not need a leader.
@@ -50,11 +50,11 @@ impl ApiState {
                 .hint("Check the cluster: postroad status")
         };
         for control in self.control().connections().into_keys() {
-            let Ok(answer) = self.get_page(control, &call.path).await else { continue };
-            match answer {
+            let Ok(response) = self.get_page(control, &call.path).await else { continue };
+            match response {
                 Err(failure) if is_unknown_request(&failure) => last_failure = too_old("a control node"),
                 Err(failure) if failure.code != "WORKLOAD_UNKNOWN" => last_failure = failure,
-                answer => return answer,
+                response => return response,
             }
         }
         Err(last_failure)

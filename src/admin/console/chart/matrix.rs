@@ -132,11 +132,11 @@ pub fn sample(kind: CellKind) -> Markup {
 
 /// A zone's cells and their positions in it. In a large cluster, they are packed together regardless of the prober.
 fn cells<'a>(row: &'a Row<'a>, zone: &Zone<'_>, is_large: bool) -> Vec<(usize, &'a Cell<'a>)> {
-    let of_zone = row.cells.iter().filter(|cell| zone.columns.contains(&cell.column));
+    let zone_cells = row.cells.iter().filter(|cell| zone.columns.contains(&cell.column));
     if is_large {
-        of_zone.filter(|cell| cell.kind != CellKind::Own).enumerate().collect()
+        zone_cells.filter(|cell| cell.kind != CellKind::Own).enumerate().collect()
     } else {
-        of_zone.map(|cell| (cell.column - zone.columns.start, cell)).collect()
+        zone_cells.map(|cell| (cell.column - zone.columns.start, cell)).collect()
     }
 }
 

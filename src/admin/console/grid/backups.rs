@@ -53,11 +53,11 @@ pub(in crate::console) fn restore_points(workload: &WorkloadStatus, now: WallTim
         is_damaged: workload.backup.as_ref().is_some_and(|backup| backup.is_damaged(&last.snapshot)),
         ..Moment::default()
     });
-    let restore = |moment: &Moment| {
+    let restore = |point: &Moment| {
         if is_data_busy(workload) {
             return None;
         }
-        Some(button_with("Restore", &catalog::RESTORE, workload.name.as_str(), &[("at", moment.id.as_str())]))
+        Some(button_with("Restore", &catalog::RESTORE, workload.name.as_str(), &[("at", point.id.as_str())]))
     };
     let mut lines = vec![schedule(workload.backup.as_deref(), now)];
     lines.extend(notes(workload));
@@ -70,12 +70,12 @@ pub(in crate::console) fn restore_points(workload: &WorkloadStatus, now: WallTim
         .empty("There is nothing to restore yet.")
         .lines(lines)
         .of(workload.kept_copies.iter().chain(&backup))
-        .column("restore point", |moment| format!("{} ago", moment.age()))
+        .column("restore point", |point| format!("{} ago", point.age()))
         .column("type", Moment::summary)
-        .column("size", |moment| moment.bytes.map(bytes))
-        .column("id", |moment| cell(&moment.id).form(&Form::Code))
+        .column("size", |point| point.bytes.map(bytes))
+        .column("id", |point| cell(&point.id).form(&Form::Code))
         .wide("", restore)
-        .rows(|moment, row| row.key = Some(format!("moment {}", moment.id)))
+        .rows(|point, row| row.key = Some(format!("moment {}", point.id)))
         .done()
 }
 

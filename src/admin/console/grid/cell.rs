@@ -109,13 +109,13 @@ pub enum Target {
 impl Target {
     /// The target's path and query, relative to a page with `query`. An empty path means the same page.
     pub fn page(&self, query: &Query) -> (String, Query) {
-        let of_node = |node| Query::default().with("node", node);
+        let node_query = |node| Query::default().with("node", node);
         match self {
             Self::Node(node) => (format!("/hosts/{node}"), Query::default()),
             Self::Actor(path) => (format!("/actor/{path}"), query.only(&["node"])),
             Self::Event(event) => (String::new(), query.with("at", &event.to_string())),
             Self::Turn { node, path, event } => {
-                (format!("/actor/{path}"), of_node(node).with("at", &event.to_string()))
+                (format!("/actor/{path}"), node_query(node).with("at", &event.to_string()))
             }
             Self::Relay(relay) => ("/explain".to_owned(), query.only(&["node", "link"]).with("relay", relay)),
             Self::Trace(trace) => (format!("/trace/{trace}"), Query::default()),

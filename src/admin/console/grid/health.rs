@@ -38,12 +38,12 @@ const fn style(row: &matrix::Row<'_>) -> CellStyle {
 
 /// The probe results for a server, grouped by zone.
 fn findings(row: &matrix::Row<'_>, zones: &[Zone<'_>]) -> String {
-    let of_zone = |zone: &Zone<'_>| {
+    let zone_summary = |zone: &Zone<'_>| {
         let cells = row.cells.iter().filter(|cell| zone.columns.contains(&cell.column));
         let symbols: String = cells.map(|cell| symbol(cell.kind)).collect();
         (!symbols.is_empty()).then(|| zone.name.map_or_else(|| symbols.clone(), |name| format!("{name} {symbols}")))
     };
-    zones.iter().filter_map(of_zone).collect::<Vec<_>>().join("  ")
+    zones.iter().filter_map(zone_summary).collect::<Vec<_>>().join("  ")
 }
 
 /// The text version of the page: the servers and their probe results, current problems, and recent changes.

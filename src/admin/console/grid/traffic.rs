@@ -227,7 +227,9 @@ pub fn backends(page: &Balancers) -> Option<Grid> {
         .class("traffic")
         .whole()
         .of(page.balancers.iter().flat_map(|balancer| balancer.backends.iter().map(move |backend| (balancer, backend))))
-        .column("balancer", |(of, _)| cell(&of.name).to(details(of)).and(cell(format!(" on {}", of.node)).dim()))
+        .column("balancer", |(balancer, _)| {
+            cell(&balancer.name).to(details(balancer)).and(cell(format!(" on {}", balancer.node)).dim())
+        })
         .column("backend", |(_, backend)| &backend.name)
         .column("health", |(_, backend)| condition_cell(backend.state))
         .column("address", |(_, backend)| cell(backend.address.as_ref()).dim())
@@ -235,9 +237,9 @@ pub fn backends(page: &Balancers) -> Option<Grid> {
         .column(">lag", |(_, backend)| lag(backend))
         .column(">connections", |(_, backend)| backend.connections.map(nonzero))
         .column("reason", |(_, backend)| cell(backend.why.as_ref()).layout(Layout::Wrap))
-        .rows(|(of, backend), row| {
-            row.key = Some(format!("{} {}", key(of), backend.name));
-            row.target = Some(details(of));
+        .rows(|(balancer, backend), row| {
+            row.key = Some(format!("{} {}", key(balancer), backend.name));
+            row.target = Some(details(balancer));
         })
         .done();
     (!grid.rows.is_empty()).then_some(grid)

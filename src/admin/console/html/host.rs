@@ -50,7 +50,7 @@ pub(in crate::console) fn render(
 ) -> Markup {
     let query = Query::default();
     let incidents = alerts::select(overview, |problem| is_affected_by(card, problem));
-    let of_node = query.with("node", &card.name);
+    let node_query = query.with("node", &card.name);
     html! {
         section #summary {
             div.head {
@@ -80,8 +80,8 @@ pub(in crate::console) fn render(
             h2 { "Node" }
             (facts(card, overview))
             p.actions {
-                a href=(of_node.address("/actors")) { "Actors" }
-                a href=(of_node.address("/tree")) { "Supervision tree" }
+                a href=(node_query.address("/actors")) { "Actors" }
+                a href=(node_query.address("/tree")) { "Supervision tree" }
                 a href=(query.with("q", &card.name).address("/links")) { "Links" }
             }
         }

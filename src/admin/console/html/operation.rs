@@ -11,15 +11,15 @@ use crate::{
     model::query::Query,
 };
 
-/// A button that opens an operation's form for the subject `of`. It is a link, so it works without JavaScript.
-pub(super) fn button(label: &str, operation: &Operation, of: &str) -> Markup {
-    let (path, query) = operation.form_of(of);
+/// A button that opens an operation's form for `subject`. It is a link, so it works without JavaScript.
+pub(super) fn button(label: &str, operation: &Operation, subject: &str) -> Markup {
+    let (path, query) = operation.form_of(subject);
     html! { a href=(query.address(&path)) { (label) } }
 }
 
 /// Like [`button`], for the one operation that would help.
-pub(super) fn primary_button(label: &str, operation: &Operation, of: &str) -> Markup {
-    let (path, query) = operation.form_of(of);
+pub(super) fn primary_button(label: &str, operation: &Operation, subject: &str) -> Markup {
+    let (path, query) = operation.form_of(subject);
     html! { a.primary href=(query.address(&path)) { (label) } }
 }
 

@@ -101,9 +101,9 @@ impl Operation {
         }
     }
 
-    /// The path and query of the form for the subject `of`. Additional query parameters prefill fields.
-    pub(crate) fn form_of(&self, of: &str) -> (String, Query) {
-        (format!("/do/{}", self.id), Query::default().with("of", of))
+    /// The path and query of the form for `subject`. Additional query parameters prefill fields.
+    pub(crate) fn form_of(&self, subject: &str) -> (String, Query) {
+        (format!("/do/{}", self.id), Query::default().with("of", subject))
     }
 }
 

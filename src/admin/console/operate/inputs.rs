@@ -103,9 +103,9 @@ fn find_flag<'a>(command: &'a Command, flag: &str) -> Option<&'a Arg> {
 
 fn description(operation: &Operation, command: &Command) -> Description {
     // If the operation always passes a flag, that flag's help describes it best.
-    let of_flag = operation.flags.first().and_then(|flag| find_flag(command, flag)?.get_help());
+    let flag_help = operation.flags.first().and_then(|flag| find_flag(command, flag)?.get_help());
     let about = match operation.about {
-        "" => of_flag.or(command.get_about()).map(ToString::to_string).unwrap_or_default(),
+        "" => flag_help.or(command.get_about()).map(ToString::to_string).unwrap_or_default(),
         own => own.to_owned(),
     };
     let mut inputs = Vec::new();

@@ -26,20 +26,20 @@ use crate::{
 };
 
 impl Source {
-    /// Builds an operation's form from the current state of the subject `of`.
-    pub(super) async fn form(&self, operation: &'static Operation, of: &str) -> Result<Form, Failure> {
-        Ok(self.form_and_version(operation, of).await?.0)
+    /// Builds an operation's form from the current state of `subject`.
+    pub(super) async fn form(&self, operation: &'static Operation, subject: &str) -> Result<Form, Failure> {
+        Ok(self.form_and_version(operation, subject).await?.0)
     }
 
     /// Like [`Self::form`], and also returns the version of the subject that the form is based on, if it has one.
     pub(super) async fn form_and_version(
         &self,
         operation: &'static Operation,
-        of: &str,
+        subject: &str,
     ) -> Result<(Form, Option<u64>), Failure> {
         let description = describe(operation)?;
-        let of = if operation.subject.has_name() { check_name(of)? } else { "" };
-        let (address, fields) = state_of(operation.subject, of);
+        let subject = if operation.subject.has_name() { check_name(subject)? } else { "" };
+        let (address, fields) = state_of(operation.subject, subject);
         let state = match address {
             Some(address) => self.get(&address).await?,
             None => Output::default(),
@@ -48,7 +48,7 @@ impl Source {
         let mut form = Form {
             operation,
             description,
-            of: of.to_owned(),
+            of: subject.to_owned(),
             stamp: hash(&json!(stamped).to_string()),
             present: BTreeMap::new(),
         };

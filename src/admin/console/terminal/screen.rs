@@ -94,8 +94,8 @@ impl Screen {
 
     /// The API path of the open page.
     pub(super) fn address(&self) -> String {
-        let of_a_node = html::page_at(&self.page).is_some_and(|page| page.of_a_node);
-        let query = if of_a_node { self.query.clone() } else { self.query.only(&["relay", "link", "q", "from"]) };
+        let is_node_page = html::page_at(&self.page).is_some_and(|page| page.of_a_node);
+        let query = if is_node_page { self.query.clone() } else { self.query.only(&["relay", "link", "q", "from"]) };
         query.address(&api_path(&self.page))
     }
 
@@ -105,11 +105,11 @@ impl Screen {
     }
 
     /// Applies a response, if its page is still open.
-    pub(super) fn take(&mut self, answer: PageResponse) {
-        if self.held || answer.address != self.address() {
+    pub(super) fn take(&mut self, response: PageResponse) {
+        if self.held || response.address != self.address() {
             return;
         }
-        match answer.result.and_then(|output| self.show(&output).map(|()| output.warnings)) {
+        match response.result.and_then(|output| self.show(&output).map(|()| output.warnings)) {
             Ok(warnings) => {
                 self.warnings = warnings;
                 self.failure = None;

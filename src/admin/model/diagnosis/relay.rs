@@ -76,8 +76,8 @@ fn restarts<'a>(overview: &'a Overview, node: &str) -> Option<&'a Problem> {
 impl<'a> RelayFacts<'a> {
     pub(super) fn new(overview: &'a Overview, relay: &'a Relay) -> Self {
         let card = overview.cards.iter().find(|card| card.id == relay.id);
-        let answers = || overview.cards.iter().filter_map(|card| Some((card, card.current()?)));
-        let sessions = answers().filter(|(card, _)| card.id != relay.id).filter_map(|(card, stats)| {
+        let node_stats = || overview.cards.iter().filter_map(|card| Some((card, card.current()?)));
+        let sessions = node_stats().filter(|(card, _)| card.id != relay.id).filter_map(|(card, stats)| {
             Some((card.name.as_str(), stats.ways.iter().find(|session| session.relay == relay.id)?))
         });
         let (up, down): (Vec<_>, Vec<_>) = sessions.partition(|(_, session)| session.up);
@@ -150,10 +150,10 @@ fn process(facts: &RelayFacts<'_>) -> Finding {
         return failed(&problem.message, shortened(&problem.hint, 2 * REASON_BYTES_MAX));
     }
     // A relay that rejects a handshake is at least running.
-    let answers = facts.reached_by > 0 || facts.all_fail_with(SessionFailure::is_refusal).is_some();
+    let is_responding = facts.reached_by > 0 || facts.all_fail_with(SessionFailure::is_refusal).is_some();
     match facts.own {
         Some(_) => facts.problem("ACTOR_DOWN").unwrap_or(Finding::Ok),
-        None if answers => Finding::Ok,
+        None if is_responding => Finding::Ok,
         None if facts.is_unresponsive => {
             // Re-enrolling requires a leader. Without one, the step about the lost quorum covers lost hosts.
             let advice = if facts.has_leader {

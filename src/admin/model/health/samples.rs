@@ -73,10 +73,10 @@ pub(crate) fn faulty(count: usize, zones: usize) -> Mesh {
     let domains: Vec<_> = (0..count as u64).map(NodeId).zip(&domains).collect();
     let sampler = Sampler::new(&domains);
     let symbol = |server: usize, prober: usize| {
-        let of: Name = name(server).parse().unwrap();
+        let server_name: Name = name(server).parse().unwrap();
         if server == prober {
             'o'
-        } else if !sampler.is_prober(NodeId(prober as u64), &of, Some(NodeId(server as u64))) {
+        } else if !sampler.is_prober(NodeId(prober as u64), &server_name, Some(NodeId(server as u64))) {
             ' '
         } else if prober == dead {
             '-'
@@ -158,7 +158,7 @@ fn server(name: &str, finding: &vote::Finding, row: &[char], probers: BTreeMap<S
     };
     let missing: Vec<&String> =
         probers.iter().filter(|(_, sight)| sight.opinion == Some(Opinion::Missed)).map(|(name, _)| name).collect();
-    let of_groups = finding.accusers.iter().map(|(group, count)| {
+    let group_votes = finding.accusers.iter().map(|(group, count)| {
         let place = if *group == Group::Everyone { "" } else { " in one zone" };
         format!("{} of {} independent probers{place} do not reach it", count.missing, count.voices)
     });
@@ -168,7 +168,7 @@ fn server(name: &str, finding: &vote::Finding, row: &[char], probers: BTreeMap<S
         ServerState::Marked => {
             Some(format!("too few to judge do not reach it: {}", postroad_cluster::printable::some(missing)))
         }
-        _ => Some(of_groups.collect::<Vec<_>>().join("; ")),
+        _ => Some(group_votes.collect::<Vec<_>>().join("; ")),
     };
     let clears = match state {
         ServerState::Ok => None,

@@ -128,9 +128,9 @@ impl LinkReport {
     pub fn checked(mut self) -> Self {
         self.ends.stable_sort_by_key(|end| end.id);
         self.paths.stable_sort_by_key(|path| path.peer);
-        let of_ends = self.ends.iter_mut().map(|end| (&mut end.relays, end.failure.as_mut()));
-        let of_paths = self.paths.iter_mut().map(|path| (&mut path.relays, None));
-        for (relays, reason) in of_ends.chain(of_paths) {
+        let end_parts = self.ends.iter_mut().map(|end| (&mut end.relays, end.failure.as_mut()));
+        let path_parts = self.paths.iter_mut().map(|path| (&mut path.relays, None));
+        for (relays, reason) in end_parts.chain(path_parts) {
             relays.truncate(RELAYS_MAX);
             for text in relays.iter_mut().chain(reason) {
                 *text = shortened(text, REASON_BYTES_MAX);
@@ -168,7 +168,7 @@ impl RateMeter {
             self.rates = recent.map(|(at, before)| {
                 let ms = now.duration_since(at).as_millis() as u64;
                 let rate = |after: u64, before: u64| after.saturating_sub(before).saturating_mul(1_000) / ms;
-                let of_link = |(link, after): (&LinkId, &LinkTraffic)| {
+                let link_rates = |(link, after): (&LinkId, &LinkTraffic)| {
                     let before = before.get(link).copied().unwrap_or_default();
                     let sent_bytes = rate(after.sent_bytes, before.sent_bytes);
                     (
@@ -176,7 +176,7 @@ impl RateMeter {
                         LinkTraffic { sent_bytes, received_bytes: rate(after.received_bytes, before.received_bytes) },
                     )
                 };
-                counters.iter().map(of_link).collect()
+                counters.iter().map(link_rates).collect()
             });
             self.last = Some((now, counters));
         }

@@ -105,8 +105,8 @@ fn list_of_4000_links_sorts_worst_first_and_groups_causes() {
     });
     let Answer::Given(report) = &target else { unreachable!() };
     assert!(serde_json::to_vec(&**report).unwrap().len() < postroad_cluster::limits::PAGE_PART_BYTES_MAX / 2);
-    let answers = answers([given(4_000, &[DB], |_| ()), given(4_000, &[DB], |_| ()), target]);
-    let page = |query: &str| links(&definitions, &answers, &Query::parse(query));
+    let responses = answers([given(4_000, &[DB], |_| ()), given(4_000, &[DB], |_| ()), target]);
+    let page = |query: &str| links(&definitions, &responses, &Query::parse(query));
     let first = page("");
     assert_eq!((first.excerpt.total, first.links.len(), first.links[0].name.as_str()), (4_000, LIMIT, "link-3701"));
     assert_eq!(first.excerpt.by_state, BTreeMap::from([(Condition::Failing, 300), (Condition::Ok, 3_700)]));

@@ -31,10 +31,10 @@ pub(super) fn find(
         Failure::failed("ENGINE_FAILED", "the host that pinned the images is no longer available")
             .hint("Run the command again")
     })?;
-    let of = |images: &BTreeMap<String, PinnedImage>| -> Result<ImageVolumes, Failure> {
+    let volumes_in = |images: &BTreeMap<String, PinnedImage>| -> Result<ImageVolumes, Failure> {
         run_storage_task(client, &host.node, StorageTask::ImageVolumes { images: images.clone() })
     };
-    let mut found = match of(&spec.images) {
+    let mut found = match volumes_in(&spec.images) {
         Ok(found) => found,
         // Containers without mounts still work on such a cluster.
         Err(failure) if jobs::is_too_old(&failure) => return Ok((BTreeMap::new(), Some(failure))),
@@ -42,7 +42,7 @@ pub(super) fn find(
     };
     // If the previous image declared a volume that got no mount, the kept definition covers its path with a tmpfs.
     if keeps_definition && earlier.definition.is_some() && found.values().any(|volumes| !volumes.is_empty()) {
-        for (service, paths) in of(&earlier.images)? {
+        for (service, paths) in volumes_in(&earlier.images)? {
             mounted.covered.extend(paths.into_iter().map(|path| (service.clone(), path)));
         }
     }

@@ -25,8 +25,9 @@ pub(super) fn source(
     let mut holders = BTreeMap::new();
     if hosts.usable.len() > 1 {
         for reference in images.values().map(|image| image.reference.as_str()).collect_set() {
-            let answers = hosts.ask::<Option<String>>(client, &Task::FindImage { reference: reference.to_owned() })?;
-            holders.insert(reference, answers.into_iter().filter_map(|(host, found)| Some((host, found?))).collect());
+            let responses =
+                hosts.ask::<Option<String>>(client, &Task::FindImage { reference: reference.to_owned() })?;
+            holders.insert(reference, responses.into_iter().filter_map(|(host, found)| Some((host, found?))).collect());
         }
     }
     choose(&hosts.usable, &holders, preferred)

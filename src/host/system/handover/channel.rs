@@ -102,8 +102,8 @@ impl Channel {
         let mut space = [MaybeUninit::uninit(); cmsg_space!(ScmRights(PACKET_DESCRIPTORS_MAX))];
         let mut control = SendAncillaryBuffer::new(&mut space);
         if !descriptors.is_empty() {
-            let has_room = control.push(SendAncillaryMessage::ScmRights(descriptors));
-            assert!(has_room, "the buffer fits the largest packet");
+            let fits = control.push(SendAncillaryMessage::ScmRights(descriptors));
+            assert!(fits, "the buffer fits the largest packet");
         }
         let kind = [kind];
         let slices = [IoSlice::new(&kind), IoSlice::new(text)];

@@ -146,8 +146,8 @@ impl Resolver {
         let known = &mut names.known;
         match outcome {
             Ok(addresses) => {
-                let answer = Known { addresses: addresses.clone(), answered_at: now, failed_at: None };
-                known.insert(name.to_owned(), answer);
+                let entry = Known { addresses: addresses.clone(), answered_at: now, failed_at: None };
+                known.insert(name.to_owned(), entry);
                 if known.len() > NAMES_MAX {
                     let oldest = known.values().map(|known| known.answered_at).min();
                     known.retain(|_, known| Some(known.answered_at) != oldest);

@@ -113,9 +113,9 @@ impl SystemUdp {
         #[allow(deprecated, reason = "safe for a socket that owns its descriptor, while the replacement is unsafe")]
         let register = || AsyncFd::with_interest(Arc::clone(&self.duplicate), Interest::WRITABLE);
         let registered = writable.take().map_or_else(register, Ok)?;
-        let room = registered.poll_write_ready(context).map_ok(drop);
-        *writable = room.is_pending().then_some(registered);
-        room
+        let readiness = registered.poll_write_ready(context).map_ok(drop);
+        *writable = readiness.is_pending().then_some(registered);
+        readiness
     }
 }
 

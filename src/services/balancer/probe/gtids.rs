@@ -71,8 +71,8 @@ impl Gtids {
         match (self, primary) {
             (Self::Mysql { sources: applied, .. }, Self::Mysql { server, sources: written }) => {
                 sum(applied.iter().filter_map(|(source, numbers)| {
-                    let of_primary = if source.0 == *server { numbers } else { written.get(source)? };
-                    Some(count_common(numbers, of_primary))
+                    let primary_numbers = if source.0 == *server { numbers } else { written.get(source)? };
+                    Some(count_common(numbers, primary_numbers))
                 }))
             }
             (Self::Mariadb { known: applied, .. }, Self::Mariadb { server, position, known }) => {
@@ -86,10 +86,10 @@ impl Gtids {
 /// Returns a replica's progress in the domain of the primary's `last` transaction. Sequence numbers are only ordered
 /// within one server, and unrelated servers share domain 0 by default. Transactions therefore count only if they come
 /// from a server that the primary also has transactions from.
-fn reached_in_domain(applied: &[Gtid], primary: u64, last: Gtid, of_primary: &[Gtid]) -> u64 {
+fn reached_in_domain(applied: &[Gtid], primary: u64, last: Gtid, primary_gtids: &[Gtid]) -> u64 {
     let own = applied.iter().filter(|gtid| gtid.domain == last.domain && gtid.server == primary);
     let mut reached = own.map(|gtid| gtid.number).max().unwrap_or_default();
-    for written in of_primary {
+    for written in primary_gtids {
         if written.domain != last.domain || written.number > last.number {
             continue;
         }

@@ -54,9 +54,9 @@ pub(super) type Current = Arc<Mutex<Arc<Zone>>>;
 
 /// Answers a query and catches panics. Anyone can send a query, and if queries could crash the actor, a few of them
 /// would exhaust its restarts and stop the node.
-fn respond(current: &Current, request: &[u8], room: Room) -> Option<Vec<u8>> {
+fn respond(current: &Current, request: &[u8], size_limit: Room) -> Option<Vec<u8>> {
     let zone = Arc::clone(&lock(current));
-    catch_unwind(|| zone.answer(request, room)).ok()?
+    catch_unwind(|| zone.answer(request, size_limit)).ok()?
 }
 
 /// Serves UDP in a single task. A response takes microseconds, and the kernel buffers requests in the meantime.
@@ -79,15 +79,15 @@ pub(super) async fn serve_udp(socket: &AnsweringSocket, current: Current) {
             answered = 0;
             by_network.clear();
         }
-        let room = if answered >= RESPONSES_PER_SECOND {
+        let size_limit = if answered >= RESPONSES_PER_SECOND {
             Room::Question
         } else {
-            let of_network = by_network.entry(network(from.ip())).or_insert(0);
-            *of_network += 1;
-            if *of_network > RESPONSES_PER_NETWORK { Room::Question } else { Room::Udp }
+            let network_count = by_network.entry(network(from.ip())).or_insert(0);
+            *network_count += 1;
+            if *network_count > RESPONSES_PER_NETWORK { Room::Question } else { Room::Udp }
         };
-        answered += u32::from(room == Room::Udp);
-        if let Some(response) = respond(&current, &request[..length], room) {
+        answered += u32::from(size_limit == Room::Udp);
+        if let Some(response) = respond(&current, &request[..length], size_limit) {
             // If the response is lost, the client retries.
             let _ = socket.send_to(&response, from).await;
         }
@@ -104,12 +104,12 @@ pub(super) async fn serve_tcp(listener: &TcpListener, current: Current) {
         match listener.accept().await {
             Ok((stream, from)) => {
                 by_network.retain(|_, permits| permits.available_permits() < CLIENTS_PER_NETWORK);
-                let of_network = by_network.entry(network(from.ip()));
-                let of_network = of_network.or_insert_with(|| Arc::new(Semaphore::new(CLIENTS_PER_NETWORK)));
-                let Ok(of_network) = Arc::clone(of_network).try_acquire_owned() else { continue };
+                let network_slots = by_network.entry(network(from.ip()));
+                let network_slots = network_slots.or_insert_with(|| Arc::new(Semaphore::new(CLIENTS_PER_NETWORK)));
+                let Ok(network_slots) = Arc::clone(network_slots).try_acquire_owned() else { continue };
                 let current = Arc::clone(&current);
                 clients.spawn(async move {
-                    let _permits = (permit, of_network);
+                    let _permits = (permit, network_slots);
                     // A client that disconnects or is too slow is not an error.
                     let _ = serve_client(stream, current).await;
                 });

@@ -115,7 +115,7 @@ impl Zone {
     }
 
     /// Returns the response to a request, or `None` if the input is not a DNS query.
-    pub fn answer(&self, request: &[u8], room: Room) -> Option<Vec<u8>> {
+    pub fn answer(&self, request: &[u8], size_limit: Room) -> Option<Vec<u8>> {
         let Ok(request) = Message::from_vec(request) else {
             let Header { metadata, .. } = Header::read(&mut BinDecoder::new(request)).ok()?;
             let is_request = metadata.message_type == MessageType::Query;
@@ -136,7 +136,7 @@ impl Zone {
             response.set_edns(edns);
         }
         response.metadata.response_code = self.respond(&request, &mut response);
-        match room {
+        match size_limit {
             Room::Tcp => encode(&response, u16::MAX),
             Room::Udp => encode(&response, request.max_payload().min(UDP_BYTES_MAX)),
             Room::Question => encode(&response.truncate(), UDP_BYTES_MAX),

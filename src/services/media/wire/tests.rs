@@ -158,18 +158,18 @@ fn goaway_yields_server_address_without_secrets() {
 
 #[test]
 fn forwarding_streams_and_datagrams_rewrites_only_the_owner() {
-    let of_track = |id, priority| StreamHeader::Objects {
+    let track_header = |id, priority| StreamHeader::Objects {
         owner: Owner::Track(4),
         subgroup: Some(Subgroup { group: 300, id }),
         priority,
     };
     for (hex, header) in [
-        ("10 04 812c 09", of_track(0, Some(9))),
-        ("70 04 812c", of_track(0, None)),
-        ("12 04 812c 09 07", of_track(7, Some(9))),
-        ("72 04 812c 07", of_track(7, None)),
-        ("14 04 812c 03 09", of_track(3, Some(9))),
-        ("74 04 812c 03", of_track(3, None)),
+        ("10 04 812c 09", track_header(0, Some(9))),
+        ("70 04 812c", track_header(0, None)),
+        ("12 04 812c 09 07", track_header(7, Some(9))),
+        ("72 04 812c 07", track_header(7, None)),
+        ("14 04 812c 03 09", track_header(3, Some(9))),
+        ("74 04 812c 03", track_header(3, None)),
         ("05 04", StreamHeader::Objects { owner: Owner::Fetch(4), subgroup: None, priority: None }),
     ] {
         assert_eq!(read_whole(&bytes(hex), StreamHeader::read), header);

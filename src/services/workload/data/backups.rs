@@ -82,9 +82,9 @@ async fn create_by_renaming(restic: &Restic, path: String) -> Result<(), BackupE
     let mut random = [0; 8];
     SystemEntropy.fill(&mut random);
     let unfinished = format!("{path}.new-{:x}", u64::from_le_bytes(random));
-    let made = restic.at(unfinished.clone()).init().await;
+    let initialized = restic.at(unfinished.clone()).init().await;
     on_share(move || {
-        let renamed = made.and_then(|()| {
+        let renamed = initialized.and_then(|()| {
             fs::rename(&unfinished, &path).map_err(|error| {
                 let what = format!("could not create the repository {path}: {error}");
                 failure(BackupCause::Other, &what, "Move the existing files at that path elsewhere")

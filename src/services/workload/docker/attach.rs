@@ -75,7 +75,7 @@ async fn forward_output(
     let mut has_exited = false;
     let mut end = None;
     while end.is_none() || !parts.is_empty() {
-        let has_room = waiting_bytes < if has_exited { READ_AHEAD_BYTES_MAX } else { READ_BYTES };
+        let has_capacity = waiting_bytes < if has_exited { READ_AHEAD_BYTES_MAX } else { READ_BYTES };
         received.reserve(READ_BYTES);
         tokio::select! {
             biased;
@@ -87,7 +87,7 @@ async fn forward_output(
                     permit.send(Ok(part));
                 }
             }
-            read = reader.read_buf(&mut received), if has_room && end.is_none() => {
+            read = reader.read_buf(&mut received), if has_capacity && end.is_none() => {
                 // If the engine closes the socket with input still unread, the kernel delivers all the output and then
                 // reports a reset. That reset is therefore a normal end of the stream.
                 let has_ended = match read {

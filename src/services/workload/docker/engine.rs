@@ -150,9 +150,9 @@ impl SystemEngine {
         let directory = data.join(DIRECTORY);
         let positions = directory.join("output");
         let gate = std::path::absolute(&directory).unwrap_or_else(|_| directory.clone()).join("trial");
-        let made =
+        let created =
             [&positions, &gate].iter().try_for_each(|path| DirBuilder::new().recursive(true).mode(0o700).create(path));
-        let owner = made.and_then(|()| owner(&directory)).map_err(|error| {
+        let owner = created.and_then(|()| owner(&directory)).map_err(|error| {
             let message = format!("could not use the directory {}: {error}", directory.display());
             Failure::failed("COPIES", message).hint("Check the directory's owner and the disk")
         })?;
@@ -299,7 +299,11 @@ impl Shared {
             self.delete(format!("/containers/{}?force=1", escaped(&id))).await?;
             self.outputs.forget(&id);
         }
-        for (_, volume) in scratch(&self.client, &self.names).await?.into_iter().filter(|(of, _)| of == replica) {
+        for (_, volume) in scratch(&self.client, &self.names)
+            .await?
+            .into_iter()
+            .filter(|(volume_replica, _)| volume_replica == replica)
+        {
             self.delete(format!("/volumes/{}", escaped(&volume))).await?;
         }
         self.remove_networks(replica).await?;

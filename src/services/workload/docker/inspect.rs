@@ -81,7 +81,7 @@ pub(super) async fn list_for_replica(
     replica: &ReplicaId,
 ) -> Result<Vec<String>, EngineError> {
     let all = owned(client, names, list).await?;
-    Ok(all.into_iter().filter(|(of, _)| of == replica).map(|(_, id)| id).collect())
+    Ok(all.into_iter().filter(|(owner, _)| owner == replica).map(|(_, id)| id).collect())
 }
 
 /// Lists the IDs of the matching running containers, excluding those that a Postroad node created.
@@ -202,19 +202,19 @@ mod tests {
 
     #[test]
     fn unknown_state_is_neither_an_error_nor_an_exit() {
-        let of = |status: &str, pid: u32| state(&json!({ "Status": status, "Pid": pid, "ExitCode": 3 }));
-        assert_eq!(of("stopped", 0), ContainerState::Other("stopped".to_owned()));
-        assert_eq!(of("running", 0), ContainerState::Other("running".to_owned()));
-        assert_eq!(of("running", 7), ContainerState::Running { pid: 7 });
-        assert_eq!(of("exited", 0), ContainerState::Exited { status: 3, is_out_of_memory: false });
+        let state_with = |status: &str, pid: u32| state(&json!({ "Status": status, "Pid": pid, "ExitCode": 3 }));
+        assert_eq!(state_with("stopped", 0), ContainerState::Other("stopped".to_owned()));
+        assert_eq!(state_with("running", 0), ContainerState::Other("running".to_owned()));
+        assert_eq!(state_with("running", 7), ContainerState::Running { pid: 7 });
+        assert_eq!(state_with("exited", 0), ContainerState::Exited { status: 3, is_out_of_memory: false });
     }
 
     #[test]
     fn a_stopped_container_that_is_being_removed_does_not_count_as_running() {
-        let of = |status: &str, pid: u32| state(&json!({ "Status": status, "Pid": pid, "ExitCode": 3 }));
+        let state_with = |status: &str, pid: u32| state(&json!({ "Status": status, "Pid": pid, "ExitCode": 3 }));
         for status in ["removing", "dead"] {
-            assert_eq!(of(status, 0), of("exited", 0));
-            assert_eq!(of(status, 7), ContainerState::Other(status.to_owned()));
+            assert_eq!(state_with(status, 0), state_with("exited", 0));
+            assert_eq!(state_with(status, 7), ContainerState::Other(status.to_owned()));
         }
     }
 
@@ -241,11 +241,11 @@ mod tests {
 
     #[test]
     fn formats_restart_policy_like_the_docker_cli() {
-        let of = |policy: Value| {
+        let parse_policy = |policy: Value| {
             read(&json!({ "HostConfig": { "RestartPolicy": policy } }), OffsetDateTime::UNIX_EPOCH).restart_policy
         };
-        assert_eq!(of(json!({ "Name": "" })), "no");
-        assert_eq!(of(json!({ "Name": "always", "MaximumRetryCount": 0 })), "always");
-        assert_eq!(of(json!({ "Name": "on-failure", "MaximumRetryCount": 5 })), "on-failure:5");
+        assert_eq!(parse_policy(json!({ "Name": "" })), "no");
+        assert_eq!(parse_policy(json!({ "Name": "always", "MaximumRetryCount": 0 })), "always");
+        assert_eq!(parse_policy(json!({ "Name": "on-failure", "MaximumRetryCount": 5 })), "on-failure:5");
     }
 }

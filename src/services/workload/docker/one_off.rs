@@ -327,13 +327,13 @@ mod tests {
     }
 
     fn neighbors() -> Vec<Container> {
-        let of = |service: &str| Container {
+        let container_for = |service: &str| Container {
             id: format!("id-{service}"),
             name: format!("shop-{service}-1"),
             service: service.to_owned(),
             ..Container::default()
         };
-        vec![of("db"), of("vpn")]
+        vec![container_for("db"), container_for("vpn")]
     }
 
     #[test]

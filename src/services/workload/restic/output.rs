@@ -41,8 +41,8 @@ pub(super) fn unreadable() -> BackupError {
 }
 
 /// Formats a time in UTC for `--time`. restic preserves fractional seconds.
-pub(super) fn time_argument(moment: WallTime) -> String {
-    let time = OffsetDateTime::from_unix_timestamp_nanos(i128::from(moment.0) * 1_000_000).ok();
+pub(super) fn time_argument(wall_time: WallTime) -> String {
+    let time = OffsetDateTime::from_unix_timestamp_nanos(i128::from(wall_time.0) * 1_000_000).ok();
     let text = time.and_then(|time| time.format(&Rfc3339).ok()).unwrap_or_default();
     text.trim_end_matches('Z').replace('T', " ")
 }
@@ -208,7 +208,7 @@ mod tests {
             "total_duration":0.602823997,"snapshot_id":"fd4a5470"}"#;
         let new = br#"{"message_type":"summary","data_added":4213,"data_added_packed":3114,
             "total_bytes_processed":8388625,"snapshot_id":"35d13602ee4d6b09d9b75b2a32ba08eb"}"#;
-        let figures = |response: &[u8]| parse_backup(response, TAKEN).map(|made| (made.bytes, made.added_bytes));
+        let figures = |response: &[u8]| parse_backup(response, TAKEN).map(|backup| (backup.bytes, backup.added_bytes));
         assert_eq!(figures(old), Some((8_388_625, 4_204)));
         assert_eq!(figures(new), Some((8_388_625, 3_114)));
         assert_eq!(figures(b""), None);

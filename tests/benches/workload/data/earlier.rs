@@ -58,19 +58,19 @@ impl Contents {
 
     fn add_file(&mut self, root: &Path, name: &Path) {
         let file = File::open(root.join(name)).unwrap();
-        let mut of_file = DefaultHasher::new();
-        name.hash(&mut of_file);
+        let mut file_hasher = DefaultHasher::new();
+        name.hash(&mut file_hasher);
         let mut block = Vec::new();
         while (&file).take(BLOCK).read_to_end(&mut block).unwrap() > 0 {
-            let mut of_block = DefaultHasher::new();
-            of_block.write(&block);
-            of_file.write_u64(of_block.finish());
+            let mut block_hasher = DefaultHasher::new();
+            block_hasher.write(&block);
+            file_hasher.write_u64(block_hasher.finish());
             // The copier does not store trailing zeros in a block.
             let length = block.iter().rposition(|byte| *byte != 0).map_or(0, |last| last + 1);
-            self.blocks.insert(of_block.finish(), length as u64);
+            self.blocks.insert(block_hasher.finish(), length as u64);
             block.clear();
         }
-        self.files.insert(of_file.finish(), file.metadata().unwrap().len());
+        self.files.insert(file_hasher.finish(), file.metadata().unwrap().len());
     }
 }
 

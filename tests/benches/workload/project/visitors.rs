@@ -27,10 +27,10 @@ pub(super) fn during<T>(networks: Networks, site: &str, work: impl FnOnce() -> T
     let site = site.to_owned();
     // The requests stop when the sender is dropped, which also happens after a panic.
     let (sender, receiver) = mpsc::channel();
-    let visitors = thread::spawn(move || networks.on(0, move || visit_steadily(&site, &receiver)));
+    let clients = thread::spawn(move || networks.on(0, move || visit_steadily(&site, &receiver)));
     let result = work();
     drop(sender);
-    (result, visitors.join().unwrap())
+    (result, clients.join().unwrap())
 }
 
 /// Each request has its own thread, because real clients do not wait for each other's responses.

@@ -38,10 +38,10 @@ async fn fetch(
     files: &Arc<dyn Files>,
     standby: &mut Host,
     term: u64,
-    moment: ListedRestorePoint,
+    restore_point: ListedRestorePoint,
 ) {
-    let taken = moment.taken;
-    let fetched = if moment.is_on_standby {
+    let taken = restore_point.taken;
+    let fetched = if restore_point.is_on_standby {
         let (mut near, mut far) = duplex(1 << 16);
         let source = Source::Standby { stream: &mut near, workload: WORKLOAD, term, taken };
         let fetching = Box::pin(restore.fetch(files, source));
@@ -51,15 +51,15 @@ async fn fetch(
     } else {
         Box::pin(restore.fetch(files, Source::Own { taken })).await
     };
-    assert_eq!(fetched, Ok(Vec::new()), "{moment:?}");
+    assert_eq!(fetched, Ok(Vec::new()), "{restore_point:?}");
 }
 
 /// Overwrites the owner's files with a restore point. Only the writing step may fail.
-async fn restore(env: &mut CopierEnv, moment: ListedRestorePoint) -> Result<(), Error> {
+async fn restore(env: &mut CopierEnv, restore_point: ListedRestorePoint) -> Result<(), Error> {
     let files = env.owner.files.clone();
     let mut restore = Restore::begin(&mut env.owner.site, &files).await.unwrap();
     restore.save_present(&files).await.unwrap();
-    fetch(&mut restore, &files, &mut env.standby, env.term, moment).await;
+    fetch(&mut restore, &files, &mut env.standby, env.term, restore_point).await;
     restore.check_room(&files).await.unwrap();
     let written = restore.write(&files, 1).await;
     tick();
@@ -67,11 +67,11 @@ async fn restore(env: &mut CopierEnv, moment: ListedRestorePoint) -> Result<(), 
 }
 
 /// Makes the owner write a restore point to a new directory, and returns the directory's contents.
-async fn write_elsewhere(env: &mut CopierEnv, moment: ListedRestorePoint) -> FileTree {
+async fn write_elsewhere(env: &mut CopierEnv, restore_point: ListedRestorePoint) -> FileTree {
     let directory = tempfile::tempdir().unwrap();
     let files = env.owner.elsewhere(directory.path());
     let mut restore = Restore::begin(&mut env.owner.site, &files).await.unwrap();
-    fetch(&mut restore, &files, &mut env.standby, env.term, moment).await;
+    fetch(&mut restore, &files, &mut env.standby, env.term, restore_point).await;
     restore.write_elsewhere(&files).await.unwrap();
     file_tree(directory.path(), files.roots())
 }
@@ -128,20 +128,23 @@ async fn env_with_earlier_copy() -> (CopierEnv, ListedRestorePoint, FileTree) {
 
 #[tokio::test]
 async fn restores_earlier_copy_over_unusual_entries_and_undoes_restore() {
-    let (mut env, moment, earlier) = env_with_earlier_copy().await;
+    let (mut env, restore_point, earlier) = env_with_earlier_copy().await;
     let kept = env.standby.kept().await;
-    assert!(matches!(&kept.earlier[..], [copy] if copy.taken == moment.taken && copy.hold.is_none()), "{kept:?}");
+    assert!(
+        matches!(&kept.earlier[..], [copy] if copy.taken == restore_point.taken && copy.hold.is_none()),
+        "{kept:?}"
+    );
     assert!((BLOCK..2 * BLOCK).contains(&kept.bytes), "only overwritten data should use disk space: {kept:?}");
 
     let replaced = env.owner.file_tree();
-    assert_eq!(write_elsewhere(&mut env, moment).await, earlier);
+    assert_eq!(write_elsewhere(&mut env, restore_point).await, earlier);
     assert_eq!(env.owner.file_tree(), replaced);
 
     let outside = |owner: &Host| file_tree(owner.directory.path(), &["outside".into()]);
     let metadata = |owner: &Host, name: &str| fs::metadata(owner.path(name)).unwrap();
     let outside_before = outside(&env.owner);
     let same_before = metadata(&env.owner, "data/same");
-    restore(&mut env, moment).await.unwrap();
+    restore(&mut env, restore_point).await.unwrap();
     assert_eq!(env.owner.file_tree(), earlier);
     assert_eq!(outside(&env.owner), outside_before);
     assert!(metadata(&env.owner, "data/sparse").blocks() * 512 < 2 * BLOCK, "the file should be sparse again");
@@ -170,7 +173,7 @@ async fn restores_earlier_copy_over_unusual_entries_and_undoes_restore() {
 
 #[tokio::test]
 async fn partially_written_restore_is_never_copied_and_can_be_undone() {
-    let (mut env, moment, earlier) = env_with_earlier_copy().await;
+    let (mut env, restore_point, earlier) = env_with_earlier_copy().await;
     let replaced = env.owner.file_tree();
     for allowed in 0..200_u32 {
         let mut left = allowed;
@@ -180,7 +183,7 @@ async fn partially_written_restore_is_never_copied_and_can_be_undone() {
             }
             Ok(())
         });
-        let restored = restore(&mut env, moment).await;
+        let restored = restore(&mut env, restore_point).await;
         env.owner.watched.unhook();
         if restored.is_ok() {
             assert!(allowed > 10, "the restore made only {allowed} writes");
@@ -240,20 +243,20 @@ impl History {
         self.file_trees.insert(self.clock.wall(), owner.file_tree());
     }
 
-    fn at(&self, moment: ListedRestorePoint) -> &FileTree {
-        self.file_trees.range(..=moment.taken).next_back().unwrap().1
+    fn at(&self, restore_point: ListedRestorePoint) -> &FileTree {
+        self.file_trees.range(..=restore_point.taken).next_back().unwrap().1
     }
 }
 
 /// Returns all restore points that the two hosts list.
 async fn moments(env: &mut CopierEnv) -> Vec<ListedRestorePoint> {
-    let mut moments = Vec::new();
+    let mut restore_points = Vec::new();
     for (host, is_on_standby) in [(&mut env.owner, false), (&mut env.standby, true)] {
         let kept = host.kept().await;
         let copies = kept.earlier.iter().chain(&kept.newest);
-        moments.extend(copies.map(|copy| ListedRestorePoint { taken: copy.taken, is_on_standby }));
+        restore_points.extend(copies.map(|copy| ListedRestorePoint { taken: copy.taken, is_on_standby }));
     }
-    moments
+    restore_points
 }
 
 /// Runs a copy or a move to a standby that may fail at any write.
@@ -293,14 +296,18 @@ async fn every_restore_point_restores_its_original_tree() {
 
             let listed = moments(&mut env).await;
             most_listed = listed.len().max(most_listed);
-            for moment in &listed {
-                assert_eq!(&write_elsewhere(&mut env, *moment).await, history.at(*moment), "{moment:?}");
+            for restore_point in &listed {
+                assert_eq!(
+                    &write_elsewhere(&mut env, *restore_point).await,
+                    history.at(*restore_point),
+                    "{restore_point:?}"
+                );
             }
             if !listed.is_empty() && random.random_ratio(1, 3) {
-                let moment = listed[random.random_range(0..listed.len())];
+                let restore_point = listed[random.random_range(0..listed.len())];
                 history.record_next_restore_point(&env.owner).await;
-                restore(&mut env, moment).await.unwrap();
-                assert_eq!(&env.owner.file_tree(), history.at(moment), "{moment:?}");
+                restore(&mut env, restore_point).await.unwrap();
+                assert_eq!(&env.owner.file_tree(), history.at(restore_point), "{restore_point:?}");
             }
         }
     }

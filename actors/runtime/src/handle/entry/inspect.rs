@@ -203,8 +203,8 @@ impl AnyActor for ActorEntry {
         let failure = lock(&self.life).failure.take().unwrap_or_default();
         // If the actor failed outside a turn, for example through `AnyActor::fail`, use its last published state.
         let published = || lock(&self.published).as_ref().map(|published| published.state.clone());
-        let of_published = || Some(state_text(&published()?.to_json()));
-        let state_before = failure.state_before.or_else(of_published);
+        let published_text = || Some(state_text(&published()?.to_json()));
+        let state_before = failure.state_before.or_else(published_text);
         let mut life = lock(&self.life);
         life.restarts += 1;
         life.restarting_at = Some(now.saturating_add(backoff));

@@ -100,8 +100,8 @@ fn only_copies_that_can_be_restored_are_listed() {
     assert_eq!(ids(&status), ["c1-20"]);
     assert_eq!(status.silent_hosts, ["n2"]);
 
-    let of_predecessor = ArchivistReport { added: Version(0), ..keeping(&[(1, KeptKind::Newest)]) };
-    assert!(status_and_problems(with_standby(), reports(vec![(2, of_predecessor)])).0.kept_copies.is_empty());
+    let predecessor_report = ArchivistReport { added: Version(0), ..keeping(&[(1, KeptKind::Newest)]) };
+    assert!(status_and_problems(with_standby(), reports(vec![(2, predecessor_report)])).0.kept_copies.is_empty());
     let flood = keeping(&[(1, KeptKind::Earlier); 500]);
     assert_eq!(status_and_problems(with_standby(), reports(vec![(2, flood)])).0.kept_copies.len(), 20);
 }
@@ -226,8 +226,8 @@ fn a_backup_is_stale_after_36_hours() {
         let mut state = with_backups(on_for_hours);
         record_in(&mut state).backups.log.last = age_hours.map(|hours: u64| {
             let taken = WallTime(NOW.0 - hours * HOUR_MS);
-            let made = MadeBackup { taken, ..MadeBackup::default() };
-            LastBackup { began: taken, ended: taken, node: NodeId(2), made }
+            let backup = MadeBackup { taken, ..MadeBackup::default() };
+            LastBackup { began: taken, ended: taken, node: NodeId(2), made: backup }
         });
         let (_, problems) = status_and_problems(state, reports(Vec::new()));
         let stale = problems.iter().filter(|problem| problem.code == "BACKUP_STALE");

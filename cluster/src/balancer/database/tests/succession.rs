@@ -39,12 +39,12 @@ fn node_list_change_during_a_handover_closes_no_connections() {
 #[test]
 fn long_handover_holds_writes_until_every_node_responds() {
     for (predecessor, ms) in untrusted_predecessors() {
-        for (of_b, stays) in [(secondary("b", 1), "a"), (primary("b", 2), "b")] {
+        for (b_response, stays) in [(secondary("b", 1), "a"), (primary("b", 2), "b")] {
             let (mut successor, effects) = started(&predecessor, &NODES, ms);
             assert!(successor.holds_writes() && closed(&effects).is_none(), "at {ms}");
             assert_eq!(closed(&probed(&mut successor, ms, "a", primary("a", 1))), None, "a may be the old primary");
             assert_eq!(closed(&probed(&mut successor, ms, "c", secondary("c", 1))), None);
-            assert_eq!(closed(&probed(&mut successor, ms, "b", of_b)), Some(Some(stays)), "at {ms}");
+            assert_eq!(closed(&probed(&mut successor, ms, "b", b_response)), Some(Some(stays)), "at {ms}");
             assert!(!successor.holds_writes());
         }
     }

@@ -44,8 +44,8 @@ pub(in crate::workload) fn pin(
             |record: &&WorkloadRecord| record.adoption.as_ref().is_none_or(|adoption| !adoption.state.is_ending());
         let other = records.workloads.get(link).filter(stays).map(|record| &record.spec);
         let workload = if link == name { Some(&*spec) } else { other };
-        let of_target = target_port(link, workload, cluster)?;
-        let port = port.or_else(|| *known?.links.get(link)?).unwrap_or(of_target);
+        let default_port = target_port(link, workload, cluster)?;
+        let port = port.or_else(|| *known?.links.get(link)?).unwrap_or(default_port);
         check_port(name, spec, link, port)?;
         pinned.insert(link.clone(), Some(port));
     }

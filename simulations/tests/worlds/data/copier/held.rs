@@ -44,7 +44,7 @@ fn a_promotion_completes_a_held_copy_or_drops_it() {
             pair.data.leave_free(host(1), None);
             pair.data.start(host(1), &name());
             pair.data.edit(host(1), &[LARGE]);
-            pair.look_at_listed().await.unwrap();
+            pair.restore_listed_copies().await.unwrap();
             assert_eq!(pair.listed.files(host(1), held).is_some(), has_space);
         });
     }

@@ -66,10 +66,10 @@ impl Pair {
 #[test]
 fn restore_yields_the_restore_point_and_undo_yields_the_replaced_files() {
     run(|| async {
-        let (mut pair, taken, moment) = pair_with_earlier_copy().await;
-        pair.data.allow_restore(host(0), moment.clone());
+        let (mut pair, taken, image) = pair_with_earlier_copy().await;
+        pair.data.allow_restore(host(0), image.clone());
         let replaced = pair.restore(Side::Standby, taken).await.unwrap();
-        assert_eq!(pair.data.image(host(0)).difference(&moment), "");
+        assert_eq!(pair.data.image(host(0)).difference(&image), "");
         pair.start_without_findings();
         sleep(seconds(3)).await;
         pair.copy().await;
@@ -86,14 +86,14 @@ fn restore_yields_the_restore_point_and_undo_yields_the_replaced_files() {
 /// Injects the fault into this call of a restore. Returns whether the restore reached that call.
 async fn restore_with(call_fault: CallFault, call: u64) -> bool {
     println!("{call_fault:?} at call {call}");
-    let (mut pair, taken, moment) = pair_with_earlier_copy().await;
+    let (mut pair, taken, image) = pair_with_earlier_copy().await;
     let data = pair.data.clone();
     let faulty_call = data.calls(host(0)) + call;
     match call_fault {
         CallFault::PowerCut => _ = data.cut_power_at(host(0), call),
         CallFault::Failure { kind, lasts } => data.fail_at(host(0), call, kind, lasts),
     }
-    data.allow_restore(host(0), moment.clone());
+    data.allow_restore(host(0), image.clone());
     let restored = pair.restore(Side::Standby, taken).await;
     let fault_fired = data.calls(host(0)) >= faulty_call;
     assert!(fault_fired || restored.is_ok(), "{restored:?}");
@@ -105,9 +105,9 @@ async fn restore_with(call_fault: CallFault, call: u64) -> bool {
     }
     undo_restore(&mut pair.owner.site, &pair.owner.port.files()).await.unwrap();
     if restored.is_ok() {
-        assert_eq!(data.image(host(0)).difference(&moment), "");
+        assert_eq!(data.image(host(0)).difference(&image), "");
     }
-    pair.look_at_listed().await.unwrap();
+    pair.restore_listed_copies().await.unwrap();
     pair.start_without_findings();
     fault_fired
 }

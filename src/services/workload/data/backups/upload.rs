@@ -158,12 +158,12 @@ impl SystemData {
             run: Some(content.run),
             cluster: repository.cluster.clone(),
         };
-        let mut made = restic.back_up(&scratch.files(), &paths, content.taken, &tags, work_kind).await?;
+        let mut backup = restic.back_up(&scratch.files(), &paths, content.taken, &tags, work_kind).await?;
         let run = content.run;
         on_own_disk(move || write_last_run(&last_run, run)).await?;
-        made.warning = warning;
-        made.contents = Some(Box::new(contents));
-        Ok(made)
+        backup.warning = warning;
+        backup.contents = Some(Box::new(contents));
+        Ok(backup)
     }
 
     /// Exports the images that are not in any registry, next to the manifest. Returns a warning if one could not be

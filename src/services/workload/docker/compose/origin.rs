@@ -43,10 +43,10 @@ pub(super) fn from_running(files: &[PathBuf], full: &Value, kept: &Value) -> Ori
 
 /// Keeps the network names of the workload's first version. Compose prefixes them with the project name, which defaults
 /// to the directory's name, so an update from a different directory would otherwise move every service to a new
-/// network. `now` is the project name in this version.
-pub(super) fn keep_network_names(project: &mut Project, now: &str) {
+/// network. `current_name` is the project name in this version.
+pub(super) fn keep_network_names(project: &mut Project, current_name: &str) {
     for (key, name) in &mut project.network_names {
-        if *name == format!("{now}_{key}")
+        if *name == format!("{current_name}_{key}")
             && let Some(bridge) = project.networks.get(name).cloned().flatten()
         {
             project.networks.remove(name);

@@ -137,10 +137,10 @@ pub(super) fn ignored(request: &Value, created: &Value) -> Vec<String> {
         (&request["Healthcheck"], &created["Config"]["Healthcheck"]),
     ];
     let mounts = items(&request["HostConfig"]["Mounts"]).iter().zip(items(&created["HostConfig"]["Mounts"]));
-    let options = mounts.map(|(requested, made)| (&requested["TmpfsOptions"], &made["TmpfsOptions"]));
+    let options = mounts.map(|(requested, actual)| (&requested["TmpfsOptions"], &actual["TmpfsOptions"]));
     let mut missing = Vec::new();
-    for (requested, made) in parts.into_iter().chain(options) {
-        let is_missing = |(key, value): &(&String, &Value)| is_set(value) && made.get(key.as_str()).is_none();
+    for (requested, actual) in parts.into_iter().chain(options) {
+        let is_missing = |(key, value): &(&String, &Value)| is_set(value) && actual.get(key.as_str()).is_none();
         missing.extend(members(requested).filter(is_missing).map(|(key, _)| key.clone()));
     }
     missing

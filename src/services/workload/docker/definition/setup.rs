@@ -101,9 +101,9 @@ impl Setup<'_> {
         let mut originals =
             self.plan.original.iter().chain(&self.plan.data.original).flat_map(|original| &original.containers);
         let id = originals.find(|container| container.service == service).map(|container| container.id.clone());
-        let made =
+        let generate_id =
             || HEXLOWER.encode(&postroad_trust::sha256(&[format!("{}/{service}", self.plan.workload).as_bytes()]));
-        (has_data && !is_shared).then(|| id.unwrap_or_else(made).chars().take(SHORT_ID).collect())
+        (has_data && !is_shared).then(|| id.unwrap_or_else(generate_id).chars().take(SHORT_ID).collect())
     }
 
     /// Returns the secrets for a service: those that all services share, and its own.

@@ -95,7 +95,7 @@ fn parse_mount(model: &Value, service: &str, volume: &Value) -> WantedMount {
 
 /// Returns the volumes and bind mounts of an inspected container, with their sources.
 pub(crate) fn existing_mounts(container: &Value, service: &str) -> Vec<Mount> {
-    let of = |about: &Value| {
+    let describe_mount = |about: &Value| {
         let target = cleaned_path(text(&about["Destination"]));
         let volume = text(&about["Name"]);
         let (origin, name, source) = match text(&about["Type"]) {
@@ -125,7 +125,7 @@ pub(crate) fn existing_mounts(container: &Value, service: &str) -> Vec<Mount> {
             ..Mount::default()
         })
     };
-    items(&container["Mounts"]).iter().filter_map(of).collect()
+    items(&container["Mounts"]).iter().filter_map(describe_mount).collect()
 }
 
 /// Adds the mounts of a single container, including those from `--volumes-from`.

@@ -277,10 +277,10 @@ pub(crate) fn clear_config(mounts: &[Mount], gate: &Gate, listed: &[Value]) {
 }
 
 fn undeclared(service: &str, path: &str) -> EngineError {
-    let of = if service.is_empty() { "" } else { " of the service " };
+    let service_prefix = if service.is_empty() { "" } else { " of the service " };
     EngineError::refused(format!(
-        "the image{of}{service} declares the volume {path}, which is not recorded in the workload ({HAS_MOUNTS}). Once \
-         the cluster is at format level 3, set the image again with postroad workload set"
+        "the image{service_prefix}{service} declares the volume {path}, which is not recorded in the workload \
+         ({HAS_MOUNTS}). Once the cluster is at format level 3, set the image again with postroad workload set"
     ))
 }
 
@@ -317,7 +317,8 @@ pub(crate) fn check_created(created: &Value, setup: &Setup<'_>, service: &str) -
             mount.target == path && matches!(source, Source::Volume(name) if volume["Name"] == name.as_str())
         };
         let (mount, _) = service_mounts(setup, service).find(is_requested).ok_or_else(|| undeclared(service, &path))?;
-        let has_subpath = |made: &Value| made["Target"] == path && made["VolumeOptions"]["Subpath"] == mount.subpath;
+        let has_subpath =
+            |actual: &Value| actual["Target"] == path && actual["VolumeOptions"]["Subpath"] == mount.subpath;
         if !subpath(mount).is_empty() && !items(&created["HostConfig"]["Mounts"]).iter().any(has_subpath) {
             let message = format!(
                 "the engine would mount the whole volume at {} instead of a subpath. Upgrade the engine",

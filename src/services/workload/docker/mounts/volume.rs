@@ -54,18 +54,18 @@ mod tests {
 
     #[test]
     fn only_a_local_volume_without_a_mount_of_its_own_has_a_directory() {
-        let of = |driver: &str, options: Value| {
+        let volume_with = |driver: &str, options: Value| {
             Volume::from_inspection(&json!({ "Driver": driver, "Mountpoint": "/v", "Options": options }))
         };
-        assert_eq!(of("local", Value::Null), Volume::Kept("/v".into()));
-        assert_eq!(of("local", json!({ "o": "uid=5" })), Volume::Kept("/v".into()));
+        assert_eq!(volume_with("local", Value::Null), Volume::Kept("/v".into()));
+        assert_eq!(volume_with("local", json!({ "o": "uid=5" })), Volume::Kept("/v".into()));
         assert_eq!(
-            of("local", json!({ "type": "none", "o": "rw,bind", "device": "/db" })),
+            volume_with("local", json!({ "type": "none", "o": "rw,bind", "device": "/db" })),
             Volume::Bound("/db".into())
         );
         let shared = json!({ "type": "nfs", "o": "addr=nas", "device": ":/db" });
         for (driver, options) in [("local", shared), ("rclone", Value::Null)] {
-            assert!(matches!(of(driver, options), Volume::Elsewhere(_)), "{driver}");
+            assert!(matches!(volume_with(driver, options), Volume::Elsewhere(_)), "{driver}");
         }
     }
 }

@@ -163,7 +163,7 @@ fn reserves_devices(service: &Object) -> bool {
 
 /// Returns the host resources that a definition's containers use, other than mounts.
 pub(crate) fn host_uses(contents: &Contents) -> BTreeSet<HostUse> {
-    let of = |settings: &Object, devices: &str, pids: &str| {
+    let uses_in = |settings: &Object, devices: &str, pids: &str| {
         let has = |key: &str| is_set(member(settings, key));
         let uses = [
             (HostUse::Devices, devices.split(' ').any(has) || reserves_devices(settings)),
@@ -174,12 +174,12 @@ pub(crate) fn host_uses(contents: &Contents) -> BTreeSet<HostUse> {
     };
     match contents {
         Contents::Container(cloned) => {
-            of(&cloned.host, "Devices DeviceCgroupRules DeviceRequests", "PidMode").collect_set()
+            uses_in(&cloned.host, "Devices DeviceCgroupRules DeviceRequests", "PidMode").collect_set()
         }
         Contents::Project(project) => project
             .services
             .values()
-            .flat_map(|service| of(service, "devices device_cgroup_rules gpus", "pid"))
+            .flat_map(|service| uses_in(service, "devices device_cgroup_rules gpus", "pid"))
             .collect_set(),
     }
 }

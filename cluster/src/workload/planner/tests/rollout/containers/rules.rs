@@ -32,7 +32,7 @@ fn project() -> WorkloadSpec {
 
 #[test]
 fn rejects_invalid_container_specs() {
-    let of_container: [fn(&mut WorkloadSpec); 9] = [
+    let container_edits: [fn(&mut WorkloadSpec); 9] = [
         |spec| containers(spec).images.clear(),
         |spec| containers(spec).service = "web".to_owned(),
         |spec| only_image(spec).digest = "sha256:abc".to_owned(),
@@ -47,7 +47,7 @@ fn rejects_invalid_container_specs() {
             containers.uses_host_network = true;
         },
     ];
-    let of_project: [fn(&mut WorkloadSpec); 4] = [
+    let project_edits: [fn(&mut WorkloadSpec); 4] = [
         |spec| containers(spec).service = "db".to_owned(),
         |spec| containers(spec).service.clear(),
         |spec| _ = containers(spec).images.insert("a b".to_owned(), image("ab")),
@@ -57,8 +57,8 @@ fn rejects_invalid_container_specs() {
         change(&mut spec);
         spec
     };
-    let single = of_container.map(|change| put("api", changed(spec(Policy::STRICT, &[]), change)));
-    let several = of_project.map(|change| define(changed(project(), change), None, sealed(1)));
+    let single = container_edits.map(|change| put("api", changed(spec(Policy::STRICT, &[]), change)));
+    let several = project_edits.map(|change| define(changed(project(), change), None, sealed(1)));
     let mut cluster = Cluster::empty(Level(2), 3);
     for action in single.into_iter().chain(several) {
         let refusal = cluster.apply(action.clone()).expect_err(&format!("{action:?}"));
