@@ -10,7 +10,7 @@ use std::{
 
 use postroad_test_support::{
     balancer::RolePorts,
-    hosts::{Hosts, PATIENCE},
+    hosts::{Hosts, WAIT_TIMEOUT},
     mysql_node::MysqlNode,
     wait::eventually,
 };
@@ -24,7 +24,7 @@ impl Client {
     /// Connects, and returns the node that it reached; nothing while the balancer does not run.
     fn reach(address: SocketAddr) -> Option<(Self, String)> {
         let mut stream = TcpStream::connect(address).ok()?;
-        stream.set_read_timeout(Some(PATIENCE)).unwrap();
+        stream.set_read_timeout(Some(WAIT_TIMEOUT)).unwrap();
         stream.write_all(b"e").ok()?;
         let mut line = Vec::new();
         while !line.ends_with(b"\n") {
@@ -49,7 +49,7 @@ impl Client {
             {
                 return client;
             }
-            assert!(began.elapsed() < PATIENCE, "{address} does not route to {node}");
+            assert!(began.elapsed() < WAIT_TIMEOUT, "{address} does not route to {node}");
             std::thread::sleep(std::time::Duration::from_millis(50));
         }
     }

@@ -11,7 +11,7 @@ use postroad_test_support::{
     hosts::{self, Hosts},
     media_commands::{ALONE, assert_has, file, printed, start_alone},
     ports,
-    wait::PATIENCE,
+    wait::WAIT_TIMEOUT,
 };
 use rustix::process::Signal;
 use serde_json::{Value, json};
@@ -53,7 +53,7 @@ fn is_in_force(status: &Value) -> bool {
 /// Waits until a text has all these parts. A node learns of others by their reports, which may come late.
 #[track_caller]
 fn until_it_has(read: impl Fn() -> String, parts: &[&str]) {
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + WAIT_TIMEOUT;
     let mut text = read();
     while !parts.iter().all(|part| text.contains(part)) && Instant::now() < deadline {
         thread::sleep(Duration::from_millis(200));

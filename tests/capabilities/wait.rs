@@ -9,7 +9,7 @@ use postroad_test_support::hosts::Hosts;
 use serde_json::Value;
 
 /// A verdict takes half a minute, and probes that a busy machine delays do not count for it.
-const PATIENCE: Duration = Duration::from_mins(5);
+const WAIT_TIMEOUT: Duration = Duration::from_mins(5);
 
 /// Each poll starts a `postroad` process, which takes CPU time away from the nodes.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
@@ -17,7 +17,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// Repeats a command on a host until its data is as wanted, and returns that data.
 #[track_caller]
 pub(crate) fn until(hosts: &Hosts, host: usize, line: &str, wanted: impl Fn(&Value) -> bool) -> Value {
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + WAIT_TIMEOUT;
     loop {
         let output = hosts.cli(host, line);
         let data = &output.json["data"];

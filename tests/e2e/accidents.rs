@@ -12,7 +12,7 @@ use std::{
 };
 
 use postroad_test_support::{
-    hosts::{Hosts, PATIENCE},
+    hosts::{Hosts, WAIT_TIMEOUT},
     ports,
 };
 use rustix::process::{Signal, kill_process};
@@ -46,7 +46,7 @@ fn await_link(hosts: &Hosts) {
 
 fn connect(address: SocketAddr) -> TcpStream {
     let stream = TcpStream::connect(address).unwrap();
-    stream.set_read_timeout(Some(PATIENCE)).unwrap();
+    stream.set_read_timeout(Some(WAIT_TIMEOUT)).unwrap();
     stream
 }
 

@@ -24,7 +24,7 @@ use postroad_core::time::WallTime;
 use postroad_host::config::alert::{Alert, WebhookFormat};
 use postroad_services::alert::SystemAlertSender;
 use postroad_test_support::{
-    hosts::{Hosts, PATIENCE},
+    hosts::{Hosts, WAIT_TIMEOUT},
     ports, programs,
 };
 use ring::hmac;
@@ -151,7 +151,7 @@ fn signed(request: &Request) -> Value {
 
 /// Polls until `find` returns a value.
 fn until<T>(what: &str, mut find: impl FnMut() -> Option<T>) -> T {
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + WAIT_TIMEOUT;
     loop {
         if let Some(found) = find() {
             return found;

@@ -16,7 +16,7 @@ use postroad_test_support::{
     balancer::Balancer,
     mysql_node::{CUSTOM, MysqlNode, PROBES_FROM},
     ports, programs,
-    servers::{PATIENCE, until},
+    servers::{WAIT_TIMEOUT, until},
 };
 use postroad_transport::splice::SpliceTimeouts;
 use ring::{
@@ -50,8 +50,8 @@ fn connect_from(source: &str, port: u16) -> TcpStream {
     socket.bind(&SocketAddr::new(source, 0).into()).unwrap();
     socket.connect(&SocketAddr::from(([127, 0, 0, 1], port)).into()).unwrap();
     let stream = TcpStream::from(socket);
-    stream.set_read_timeout(Some(PATIENCE)).unwrap();
-    stream.set_write_timeout(Some(PATIENCE)).unwrap();
+    stream.set_read_timeout(Some(WAIT_TIMEOUT)).unwrap();
+    stream.set_write_timeout(Some(WAIT_TIMEOUT)).unwrap();
     stream
 }
 
@@ -421,8 +421,8 @@ fn both_connections_use_keepalives_and_half_close_propagates_both_ways() {
     leads(&balancer, "n1");
     let open = || {
         let client = connect_from("127.0.0.5", balancer.rw);
-        let server: TcpStream = taken.recv_timeout(PATIENCE).unwrap();
-        server.set_read_timeout(Some(PATIENCE)).unwrap();
+        let server: TcpStream = taken.recv_timeout(WAIT_TIMEOUT).unwrap();
+        server.set_read_timeout(Some(WAIT_TIMEOUT)).unwrap();
         (client, server)
     };
 

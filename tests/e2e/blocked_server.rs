@@ -8,7 +8,7 @@ use std::{
 };
 
 use postroad_test_support::{
-    hosts::{Hosts, PATIENCE},
+    hosts::{Hosts, WAIT_TIMEOUT},
     networks::Networks,
     programs,
 };
@@ -67,7 +67,7 @@ fn balancer(hosts: &Hosts) -> [Process; 2] {
     let reload = format!("cat {base} - > {config}; ! [ -s {pid} ] || kill -USR2 $(cat {pid})");
     let mut watch = hosts.command(0, &["health", "route", "watch", "web"]);
     let watching = start(watch.args(["--template", "  server {name} {address}", "--exec", &reload]));
-    eventually("the balancer has its configuration", PATIENCE, || {
+    eventually("the balancer has its configuration", WAIT_TIMEOUT, || {
         // HAProxy would miss a change that arrives while it is starting.
         fs::read_to_string(&config)
             .is_ok_and(|text| SERVERS.iter().all(|host| text.contains(&format!("server-{host}"))))
@@ -121,7 +121,7 @@ fn server_unreachable_from_one_zone_leaves_its_route_until_it_recovers() {
     }
     let _balancing = balancer(&hosts);
     let both = SERVERS.map(|host| format!("server-{host}"));
-    eventually("both servers respond", PATIENCE, || answers(networks) == both);
+    eventually("both servers respond", WAIT_TIMEOUT, || answers(networks) == both);
     let server = |mesh: &Value, name: &str| {
         let servers = mesh["servers"].as_array().cloned().unwrap_or_default();
         servers.into_iter().find(|server| server["name"] == name).unwrap_or_default()
@@ -138,13 +138,13 @@ fn server_unreachable_from_one_zone_leaves_its_route_until_it_recovers() {
     let evidence = blocked["evidence"].as_str().unwrap_or_default();
     assert!(evidence.contains("in us do not reach it") && evidence.contains("reached by"), "{evidence}");
     assert_eq!(server(&mesh, "server-6")["state"], "ok");
-    eventually("DNS returns only the other server", PATIENCE, || {
+    eventually("DNS returns only the other server", WAIT_TIMEOUT, || {
         resolved(networks) == [Networks::address(6).to_string()]
     });
 
     networks.block(7, &[]);
     eventually("both servers respond again", limit, || answers(networks) == both);
-    eventually("both names resolve again", PATIENCE, || {
+    eventually("both names resolve again", WAIT_TIMEOUT, || {
         resolved(networks) == SERVERS.map(|host| Networks::address(host).to_string())
     });
 }

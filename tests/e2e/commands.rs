@@ -10,7 +10,7 @@ use std::{
 };
 
 use postroad_test_support::{
-    hosts::{Hosts, PATIENCE},
+    hosts::{Hosts, WAIT_TIMEOUT},
     ports,
     wait::eventually,
 };
@@ -125,7 +125,7 @@ fn new_cluster_carries_bytes_through_a_link() {
     assert!(status["circuits"][0]["choice"].as_str().unwrap().contains("ams-1"), "no relay choice: {status:#}");
     hosts.until(2, "status", |status| status["links"][0]["registered_at"][0] == "ams-1");
     let mut stream = TcpStream::connect(listen).unwrap();
-    stream.set_read_timeout(Some(PATIENCE)).unwrap();
+    stream.set_read_timeout(Some(WAIT_TIMEOUT)).unwrap();
     let sent: Vec<u8> = (0..300_000_u32).map(|number| number as u8).collect();
     let mut writing = stream.try_clone().unwrap();
     let content = sent.clone();
@@ -217,7 +217,7 @@ fn drains(hosts: &mut Hosts, listen: SocketAddr) {
     hosts.until(1, "status", spare);
     hosts.until(2, "status", spare);
     let mut open = TcpStream::connect(listen).unwrap();
-    open.set_read_timeout(Some(PATIENCE)).unwrap();
+    open.set_read_timeout(Some(WAIT_TIMEOUT)).unwrap();
     let mut echoes = |text: &[u8]| {
         let mut back = vec![0; text.len()];
         open.write_all(text).unwrap();
@@ -268,7 +268,7 @@ fn short_flows(hosts: &Hosts, listen: SocketAddr) {
         let one = move || {
             for _ in 0..count / 8 {
                 let mut stream = TcpStream::connect(listen).unwrap();
-                stream.set_read_timeout(Some(PATIENCE)).unwrap();
+                stream.set_read_timeout(Some(WAIT_TIMEOUT)).unwrap();
                 stream.write_all(b"short").unwrap();
                 stream.shutdown(std::net::Shutdown::Write).unwrap();
                 let mut back = Vec::new();
@@ -310,7 +310,7 @@ fn retarget(hosts: &Hosts, listen: SocketAddr) {
     let before = hosts.cli(0, "link show db").done();
     let address = before["to"]["address"].as_str().unwrap().to_owned();
     let mut old = TcpStream::connect(listen).unwrap();
-    old.set_read_timeout(Some(PATIENCE)).unwrap();
+    old.set_read_timeout(Some(WAIT_TIMEOUT)).unwrap();
     old.write_all(b"old").unwrap();
     old.read_exact(&mut [0; 3]).unwrap();
     let port = echo();
@@ -323,7 +323,7 @@ fn retarget(hosts: &Hosts, listen: SocketAddr) {
     assert_eq!(broken.kind(), std::io::ErrorKind::ConnectionReset);
     for _ in 0..20 {
         let mut new = TcpStream::connect(listen).unwrap();
-        new.set_read_timeout(Some(PATIENCE)).unwrap();
+        new.set_read_timeout(Some(WAIT_TIMEOUT)).unwrap();
         new.write_all(b"new").unwrap();
         let mut back = [0; 3];
         new.read_exact(&mut back).unwrap();

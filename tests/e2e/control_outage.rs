@@ -7,7 +7,7 @@ use std::{
 };
 
 use postroad_test_support::{
-    hosts::{Hosts, PATIENCE},
+    hosts::{Hosts, WAIT_TIMEOUT},
     ports::free_port,
     workloads::{NAMES, SERVER, ask, cluster_on},
 };
@@ -17,7 +17,7 @@ use rustix::process::Signal;
 #[track_caller]
 fn until_printed(hosts: &Hosts, host: usize, line: &str, wanted: &str) -> String {
     let words: Vec<&str> = line.split(' ').collect();
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + WAIT_TIMEOUT;
     loop {
         let output = hosts.command(host, &words).output().unwrap();
         let text = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();

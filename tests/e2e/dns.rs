@@ -151,7 +151,7 @@ async fn closes_idle_connections_and_keeps_busy_ones() {
             responses_since += 1;
             tokio::time::sleep(Duration::from_millis(200)).await;
         }
-        assert!(began.elapsed() < hosts::PATIENCE, "the idle connection was not closed");
+        assert!(began.elapsed() < hosts::WAIT_TIMEOUT, "the idle connection was not closed");
     }
 }
 

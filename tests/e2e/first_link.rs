@@ -12,7 +12,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use postroad_test_support::{hosts::PATIENCE, networks::Networks, paths, programs};
+use postroad_test_support::{hosts::WAIT_TIMEOUT, networks::Networks, paths, programs};
 
 const NAMES: [&str; 3] = ["ams-1", "fra-1", "par-1"];
 
@@ -88,7 +88,7 @@ fn shows(output: &str, shown: &[String]) -> bool {
 /// Repeats `attempt` until it succeeds. Its error describes what it found instead.
 #[track_caller]
 fn until<T>(mut attempt: impl FnMut() -> Result<T, String>) -> T {
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + WAIT_TIMEOUT;
     loop {
         match attempt() {
             Ok(found) => return found,

@@ -6,7 +6,7 @@ use std::{
 };
 
 use postroad_test_support::{
-    hosts::{Hosts, PATIENCE},
+    hosts::{Hosts, WAIT_TIMEOUT},
     paths,
     ports::{free_address, free_port},
     workloads::{NAMES, cluster_on, node_of},
@@ -43,7 +43,7 @@ fn fleet() -> Hosts {
 /// exit status and the text, whose lines must fit in a terminal.
 #[track_caller]
 fn screen(hosts: &Hosts, words: &[&str], wanted: impl Fn(&str) -> bool) -> (Option<i32>, String) {
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + WAIT_TIMEOUT;
     loop {
         let output = hosts.command(0, words).output().unwrap();
         let text = String::from_utf8(output.stdout).unwrap();

@@ -10,14 +10,14 @@ use std::{
 };
 
 use postroad_test_support::{
-    hosts::{Hosts, PATIENCE},
+    hosts::{Hosts, WAIT_TIMEOUT},
     ports,
 };
 
 /// Sends a request to the console and returns the status, the entity tag and the body.
 fn get(console: SocketAddr, path: &str, known: &str) -> (u16, String, String) {
     let mut stream = TcpStream::connect(console).unwrap();
-    stream.set_read_timeout(Some(PATIENCE)).unwrap();
+    stream.set_read_timeout(Some(WAIT_TIMEOUT)).unwrap();
     let request =
         format!("GET {path} HTTP/1.1\r\nHost: {console}\r\nIf-None-Match: {known}\r\nConnection: close\r\n\r\n");
     stream.write_all(request.as_bytes()).unwrap();
@@ -31,7 +31,7 @@ fn get(console: SocketAddr, path: &str, known: &str) -> (u16, String, String) {
 /// Waits until a file contains exactly this text.
 #[track_caller]
 fn until_written(hosts: &Hosts, file: &str, expected: &str) {
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + WAIT_TIMEOUT;
     loop {
         let text = fs::read_to_string(hosts.path(file)).unwrap_or_default();
         if text == expected {

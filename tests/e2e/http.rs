@@ -12,7 +12,7 @@ use std::{
 
 use data_encoding::BASE64;
 use postroad_test_support::{
-    hosts::{Hosts, PATIENCE},
+    hosts::{Hosts, WAIT_TIMEOUT},
     networks::Networks,
     programs,
     wait::eventually,
@@ -192,7 +192,7 @@ fn requests_are_routed_to_responsive_replica() {
     eventually("every name routes to the workload", || by_any_name() == 200);
     let echoed = networks.on(0, || {
         let mut tcp = TcpStream::connect("127.0.0.1:8000").unwrap();
-        tcp.set_read_timeout(Some(PATIENCE)).unwrap();
+        tcp.set_read_timeout(Some(WAIT_TIMEOUT)).unwrap();
         tcp.write_all(b"GET / HTTP/1.1\r\nHost: a\r\nConnection: Upgrade\r\nUpgrade: websocket\r\n\r\n").unwrap();
         thread::sleep(Duration::from_millis(300));
         tcp.write_all(b"hello\n").unwrap();

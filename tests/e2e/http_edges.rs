@@ -13,7 +13,7 @@ use std::{
 
 use postroad_test_support::{
     acme::Process,
-    hosts::PATIENCE,
+    hosts::WAIT_TIMEOUT,
     ports::free_port,
     programs,
     site::{CurlResponse, IngressSite, curl},
@@ -33,7 +33,7 @@ fn start_server(site: &IngressSite, command: &[&str], config: &str, port: u16) -
 /// Sends the bytes in chunks of size `step`.
 fn send(port: u16, bytes: &[u8], step: usize) -> TcpStream {
     let mut tcp = TcpStream::connect(("127.0.0.1", port)).unwrap();
-    tcp.set_read_timeout(Some(PATIENCE)).unwrap();
+    tcp.set_read_timeout(Some(WAIT_TIMEOUT)).unwrap();
     tcp.set_nodelay(true).unwrap();
     for piece in bytes.chunks(step) {
         tcp.write_all(piece).unwrap();

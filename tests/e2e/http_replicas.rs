@@ -11,7 +11,7 @@ use std::{
 };
 
 use postroad_test_support::{
-    hosts::{Hosts, PATIENCE},
+    hosts::{Hosts, WAIT_TIMEOUT},
     ports::free_port,
     programs,
     skip::skip,
@@ -248,7 +248,7 @@ fn site(program: &str) -> (Hosts, u16) {
 /// appended after the usual request headers.
 fn ask(port: u16, line: &str, rest: &str) -> String {
     let Ok(mut tcp) = TcpStream::connect(("127.0.0.1", port)) else { return String::new() };
-    tcp.set_read_timeout(Some(PATIENCE)).unwrap();
+    tcp.set_read_timeout(Some(WAIT_TIMEOUT)).unwrap();
     tcp.write_all(format!("{line} HTTP/1.1\r\nHost: a\r\nConnection: close\r\n{rest}").as_bytes()).unwrap();
     let mut response = Vec::new();
     // A truncated response may end with a reset.
@@ -267,7 +267,7 @@ fn curl(program: &Path, port: u16, path: &str, flags: &[&str]) -> String {
 fn interim_answers_arrive_before_the_final_one(program: &Path, port: u16) {
     const HINT: &str = "HTTP/1.1 103 Early Hints\r\nLink: </a.css>\r\n\r\n";
     let mut tcp = TcpStream::connect(("127.0.0.1", port)).unwrap();
-    tcp.set_read_timeout(Some(PATIENCE)).unwrap();
+    tcp.set_read_timeout(Some(WAIT_TIMEOUT)).unwrap();
     tcp.write_all(b"POST /thinking HTTP/1.1\r\nHost: a\r\n\r\n").unwrap();
     tcp.write_all(b"GET /hints HTTP/1.1\r\nHost: a\r\nConnection: close\r\n\r\n").unwrap();
     let mut hint = [0; HINT.len()];

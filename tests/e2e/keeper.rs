@@ -41,7 +41,7 @@ use tokio::time::sleep;
 mod setup;
 
 /// This is not a measured bound. It only ends a wait that would fail anyway.
-const PATIENCE: Duration = Duration::from_secs(30);
+const WAIT_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// A script that runs six processes in six sessions, all of which ignore SIGTERM.
 const STUBBORN: &str = "trap '' TERM
@@ -74,7 +74,7 @@ fn imminent() -> Deadline {
 async fn wait_until(what: &str, done: impl Fn() -> bool) {
     let begun = Instant::now();
     while !done() {
-        assert!(begun.elapsed() < PATIENCE, "never: {what}");
+        assert!(begun.elapsed() < WAIT_TIMEOUT, "never: {what}");
         sleep(ms(5)).await;
     }
 }
@@ -215,7 +215,7 @@ async fn kinds() -> Vec<ContainmentKind> {
     let mut kinds = Vec::new();
     for kind in ContainmentKind::ALL {
         let host = Host::new();
-        match host.replicas.start(&host.spec(kind, within(PATIENCE), "exit")).await {
+        match host.replicas.start(&host.spec(kind, within(WAIT_TIMEOUT), "exit")).await {
             Ok(replica) => {
                 replica.ended().await;
                 eprintln!("{kind}: {}", kind.gap());
@@ -299,7 +299,7 @@ async fn replica_stops_on_request() {
     for kind in kinds().await {
         let host = Host::new();
         let replica = host.replicas.start(&host.spec(kind, imminent(), STUBBORN)).await.unwrap();
-        replica.order(Order::Extend(within(PATIENCE))).unwrap();
+        replica.order(Order::Extend(within(WAIT_TIMEOUT))).unwrap();
         sleep(ms(2_000)).await;
         wait_until("it runs after its first deadline", || host.running().len() >= STUBBORN_PROCESSES).await;
         let begun = Instant::now();
@@ -309,7 +309,7 @@ async fn replica_stops_on_request() {
         host.assert_clean().await;
 
         // Send SIGTERM, as a host does when it shuts down.
-        let replica = host.start(kind, PATIENCE, "sleep 600").await;
+        let replica = host.start(kind, WAIT_TIMEOUT, "sleep 600").await;
         kill_process(Pid::from_raw(host.keeper()).unwrap(), Signal::TERM).unwrap();
         assert_eq!(replica.ended().await, ReplicaEnd::Stopped);
         host.assert_clean().await;
@@ -334,9 +334,9 @@ async fn a_planned_stop_waits_for_all_processes_and_reports_a_kill() {
         let may_end = host.data.join("may-end");
         let saving = format!("echo saving; until [ -e {} ]; do sleep 0.1; done; printf saved; exit", may_end.display());
         let script = format!("(trap '{saving}' TERM; echo started; while :; do sleep 0.1; done); echo never");
-        let replica = host.start(kind, PATIENCE, &script).await;
+        let replica = host.start(kind, WAIT_TIMEOUT, &script).await;
         wait_until("it runs", || host.output().contains("started")).await;
-        for order in [Order::StopTimeout(PATIENCE), Order::Stop] {
+        for order in [Order::StopTimeout(WAIT_TIMEOUT), Order::Stop] {
             replica.order(order).unwrap();
         }
         wait_until("it saves", || host.output().contains("saving")).await;
@@ -346,7 +346,7 @@ async fn a_planned_stop_waits_for_all_processes_and_reports_a_kill() {
         host.assert_clean().await;
         assert!(host.output().ends_with("saved\n"), "{}", host.output());
 
-        for (lifetime, timeout, is_timeout) in [(PATIENCE, ms(200), true), (ms(4_000), PATIENCE, false)] {
+        for (lifetime, timeout, is_timeout) in [(WAIT_TIMEOUT, ms(200), true), (ms(4_000), WAIT_TIMEOUT, false)] {
             let replica = host.start_stubborn_before_deadline(kind, lifetime).await;
             for order in [Order::StopTimeout(timeout), Order::Stop] {
                 replica.order(order).unwrap();
@@ -366,7 +366,7 @@ async fn replica_is_killed_before_lease_expires_even_if_keeper_is_suspended() {
         let replica = host.replicas.start(&host.spec(kind, deadline, STUBBORN)).await.unwrap();
         let keeper = Pid::from_raw(host.keeper()).unwrap();
         kill_process(keeper, Signal::STOP).unwrap();
-        let end = tokio::time::timeout(PATIENCE, replica.ended()).await;
+        let end = tokio::time::timeout(WAIT_TIMEOUT, replica.ended()).await;
         if end.is_err() {
             kill_process(keeper, Signal::KILL).unwrap();
         }
@@ -380,10 +380,10 @@ async fn replica_is_killed_before_lease_expires_even_if_keeper_is_suspended() {
 async fn replica_exit_kills_its_child_processes() {
     for kind in kinds().await {
         let host = Host::new();
-        let replica = host.start(kind, PATIENCE, "setsid sleep 600 & exit 7").await;
+        let replica = host.start(kind, WAIT_TIMEOUT, "setsid sleep 600 & exit 7").await;
         assert_eq!(replica.ended().await, ReplicaEnd::Exited { status: 7 });
         host.assert_clean().await;
-        let replica = host.start(kind, PATIENCE, "kill -KILL $$").await;
+        let replica = host.start(kind, WAIT_TIMEOUT, "kill -KILL $$").await;
         assert_eq!(replica.ended().await, ReplicaEnd::Exited { status: 137 });
         host.assert_clean().await;
     }
@@ -399,7 +399,7 @@ async fn replica_does_not_start_if_deadline_is_too_close_or_exec_fails() {
         host.assert_clean().await;
         assert!(!started.exists());
 
-        let missing = ReplicaSpec { program: "/no/such/program".into(), ..host.spec(kind, within(PATIENCE), "") };
+        let missing = ReplicaSpec { program: "/no/such/program".into(), ..host.spec(kind, within(WAIT_TIMEOUT), "") };
         let error = host.replicas.start(&missing).await.unwrap_err();
         assert_eq!(error.code(), "COPY_NOT_EXECUTED");
         assert_eq!(error.to_string(), "could not run /no/such/program: No such file or directory (os error 2)");
@@ -415,7 +415,7 @@ async fn replica_does_not_start_if_deadline_is_too_close_or_exec_fails() {
             fs::write(&program, text).unwrap();
             fs::set_permissions(&program, fs::Permissions::from_mode(0o755)).unwrap();
             let expected = format!("could not run {}: the file exists, but {cause}", program.display());
-            let script = ReplicaSpec { program, ..host.spec(kind, within(PATIENCE), "") };
+            let script = ReplicaSpec { program, ..host.spec(kind, within(WAIT_TIMEOUT), "") };
             let error = host.replicas.start(&script).await.unwrap_err();
             assert_eq!((error.code(), error.to_string()), ("COPY_NOT_EXECUTED", expected));
             assert!(error.hint().contains("#!"), "{}", error.hint());
@@ -428,7 +428,7 @@ async fn replica_does_not_start_if_deadline_is_too_close_or_exec_fails() {
 async fn a_replica_does_not_start_for_a_node_that_has_stopped() {
     for kind in kinds().await {
         let host = Host::new();
-        let spec = host.spec(kind, within(PATIENCE), "echo started");
+        let spec = host.spec(kind, within(WAIT_TIMEOUT), "echo started");
         let (mut node, keepers) = UnixStream::pair().unwrap();
         node.write_all(format!("{}\n", serde_json::to_string(&spec).unwrap()).as_bytes()).unwrap();
         drop(node);
@@ -443,7 +443,7 @@ async fn a_replica_does_not_start_for_a_node_that_has_stopped() {
 #[tokio::test]
 async fn keeper_rejects_reaper_only_containment() {
     let host = Host::new();
-    let spec = host.spec(ContainmentKind::Reaper, within(PATIENCE), "echo started");
+    let spec = host.spec(ContainmentKind::Reaper, within(WAIT_TIMEOUT), "echo started");
     let error = host.replicas.start(&spec).await.unwrap_err();
     assert!(matches!(&error, StartError::NotContained { tried } if tried[0].0 == ContainmentKind::Reaper), "{error}");
     assert_eq!(host.output(), "");
@@ -456,7 +456,7 @@ async fn a_hundred_replicas_leave_nothing_behind() {
         let host = Host::new();
         let begun = Instant::now();
         for _ in 0..100 {
-            assert_eq!(host.start(kind, PATIENCE, "exit").await.ended().await, ReplicaEnd::Exited { status: 0 });
+            assert_eq!(host.start(kind, WAIT_TIMEOUT, "exit").await.ended().await, ReplicaEnd::Exited { status: 0 });
         }
         eprintln!("{kind}: a start and an end take {} ms", begun.elapsed().as_millis() / 100);
         host.assert_clean().await;
@@ -492,7 +492,7 @@ async fn limits_are_enforced_where_cgroup_controllers_exist() {
     for kind in kinds().await {
         let script = "for i in 1 2 3 4 5 6; do sleep 600 & done; echo all; wait";
         let replica =
-            host.replicas.start(&ReplicaSpec { limits: wanted, ..host.spec(kind, within(PATIENCE), script) }).await;
+            host.replicas.start(&ReplicaSpec { limits: wanted, ..host.spec(kind, within(WAIT_TIMEOUT), script) }).await;
         let replica = replica.unwrap();
         if kind == ContainmentKind::Cgroup && missing.is_empty() {
             assert_eq!(replica.limits(), wanted);
@@ -545,7 +545,7 @@ async fn helper_node_process() {
     let spec: ReplicaSpec = serde_json::from_str(&spec).unwrap();
     let host = Host::at(data.as_ref(), spec.label.policy.to_string());
     let _replica = host.replicas.start(&spec).await.unwrap();
-    sleep(PATIENCE).await;
+    sleep(WAIT_TIMEOUT).await;
 }
 
 // AV-51: the node is killed and not restarted, so the keeper alone stops the replica before the lease expires.
@@ -580,7 +580,7 @@ async fn restarted_node_adopts_running_replica() {
         let found = host.replicas.find().await.unwrap();
         assert_eq!((stopping.len(), found.len()), (1, 1));
         assert_eq!((found[0].label().epoch, found[0].containment()), (Epoch(8), kind));
-        found[0].order(Order::Extend(within(PATIENCE))).unwrap();
+        found[0].order(Order::Extend(within(WAIT_TIMEOUT))).unwrap();
         tokio::time::sleep_until(lease_end).await;
         assert!(host.running().len() >= STUBBORN_PROCESSES);
         assert_eq!(host.output(), "started\n", "it was started again");
@@ -595,7 +595,7 @@ async fn a_replica_stops_with_its_keeper() {
     for kind in kinds().await {
         // The node is running and detects the loss of the keeper.
         let host = Host::new();
-        let replica = host.start(kind, PATIENCE, STUBBORN).await;
+        let replica = host.start(kind, WAIT_TIMEOUT, STUBBORN).await;
         wait_until("all run", || host.running().len() >= STUBBORN_PROCESSES).await;
         kill(host.keeper());
         let begun = Instant::now();
@@ -604,7 +604,7 @@ async fn a_replica_stops_with_its_keeper() {
         host.assert_clean().await;
 
         // The node is not running when the keeper dies.
-        let node = Node::start(&host, kind, PATIENCE);
+        let node = Node::start(&host, kind, WAIT_TIMEOUT);
         wait_until("all run", || host.running().len() >= STUBBORN_PROCESSES).await;
         node.kill();
         kill(host.keeper());
@@ -620,7 +620,7 @@ async fn a_replica_stops_with_its_keeper() {
 async fn process_that_reuses_pid_of_dead_keeper_is_not_killed() {
     for kind in kinds().await {
         let host = Host::new();
-        let node = Node::start(&host, kind, PATIENCE);
+        let node = Node::start(&host, kind, WAIT_TIMEOUT);
         wait_until("all run", || host.running().len() >= STUBBORN_PROCESSES).await;
         node.kill();
         let mut record = host.record();

@@ -9,7 +9,7 @@ use std::{
 };
 
 use postroad_test_support::{
-    hosts::{Hosts, PATIENCE},
+    hosts::{Hosts, WAIT_TIMEOUT},
     ports,
 };
 use rustix::process::Signal;
@@ -31,7 +31,7 @@ fn receive(mut tcp: TcpStream) -> usize {
     let expected = part();
     let mut bytes = vec![0; PART];
     let mut length = 0;
-    tcp.set_read_timeout(Some(PATIENCE)).unwrap();
+    tcp.set_read_timeout(Some(WAIT_TIMEOUT)).unwrap();
     while let count @ 1.. = tcp.read(&mut bytes[length % PART..]).unwrap() {
         let range = length % PART..length % PART + count;
         assert!(bytes[range.clone()] == expected[range], "the data after byte {length} is corrupt");
@@ -44,7 +44,7 @@ fn receive(mut tcp: TcpStream) -> usize {
 fn send(mut tcp: TcpStream, stop: &Receiver<()>) -> usize {
     let part = part();
     let mut length = 0;
-    tcp.set_write_timeout(Some(PATIENCE)).unwrap();
+    tcp.set_write_timeout(Some(WAIT_TIMEOUT)).unwrap();
     while stop.recv_timeout(Duration::from_millis(5)) == Err(RecvTimeoutError::Timeout) {
         tcp.write_all(&part).unwrap();
         length += PART;

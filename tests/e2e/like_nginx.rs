@@ -12,7 +12,7 @@ use std::{
 };
 
 use postroad_test_support::{
-    hosts::{Hosts, PATIENCE},
+    hosts::{Hosts, WAIT_TIMEOUT},
     ports::free_port,
     programs,
     site::{CurlResponse, IngressSite, curl},
@@ -117,7 +117,7 @@ fn draw(seed: u64, way: &str) -> (Vec<(u64, Vec<u8>)>, bool) {
 fn play(seed: u64, way: &str, port: u16) -> String {
     let (parts, switches) = draw(seed, way);
     let mut tcp = TcpStream::connect(("127.0.0.1", port)).unwrap();
-    tcp.set_read_timeout(Some(PATIENCE)).unwrap();
+    tcp.set_read_timeout(Some(WAIT_TIMEOUT)).unwrap();
     for (pause_ms, part) in parts {
         thread::sleep(Duration::from_millis(pause_ms));
         // An application that has responded early accepts no more data. The comparison would reveal that.
@@ -199,7 +199,7 @@ fn application_and_client_see_same_behavior_as_behind_nginx() {
 /// Sends a POST except for its last byte, and waits until the ingress has read most of it.
 fn begin_upload(port: u16, path: &str, length: usize) -> TcpStream {
     let mut tcp = TcpStream::connect(("127.0.0.1", port)).unwrap();
-    tcp.set_read_timeout(Some(PATIENCE)).unwrap();
+    tcp.set_read_timeout(Some(WAIT_TIMEOUT)).unwrap();
     write!(tcp, "POST {path} HTTP/1.1\r\nHost: a\r\nContent-Length: {length}\r\n\r\n").unwrap();
     tcp.write_all(&vec![b'x'; length - 1]).unwrap();
     tcp
@@ -215,7 +215,7 @@ fn request_continues_after_tcp_urgent_byte() {
     let worker = hosts.worker(0);
     let responses = [application, ingress].map(|port| {
         let mut tcp = TcpStream::connect(("127.0.0.1", port)).unwrap();
-        tcp.set_read_timeout(Some(PATIENCE)).unwrap();
+        tcp.set_read_timeout(Some(WAIT_TIMEOUT)).unwrap();
         tcp.set_nodelay(true).unwrap();
         // A new connection raises its own readiness event, which would hide a stalled read.
         tcp.write_all(b"GET / HTTP/1.1\r\nHost: a\r\n\r\n").unwrap();

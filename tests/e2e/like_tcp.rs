@@ -17,7 +17,7 @@ use std::{
 
 use postroad_test_support::{
     balancer::Balancer,
-    hosts::PATIENCE,
+    hosts::WAIT_TIMEOUT,
     mysql_node::{CUSTOM, MysqlNode},
     namespace, ports, programs,
     servers::until,
@@ -238,8 +238,8 @@ fn connect(address: SocketAddr, accept: &dyn Fn() -> Option<TcpStream>) -> [TcpS
     sockets[1].write_all(b"!").unwrap();
     for tcp in &mut sockets {
         tcp.set_nodelay(true).unwrap();
-        tcp.set_read_timeout(Some(PATIENCE)).unwrap();
-        tcp.set_write_timeout(Some(PATIENCE)).unwrap();
+        tcp.set_read_timeout(Some(WAIT_TIMEOUT)).unwrap();
+        tcp.set_write_timeout(Some(WAIT_TIMEOUT)).unwrap();
         tcp.read_exact(&mut [0]).unwrap();
     }
     sockets
@@ -292,7 +292,7 @@ fn compare_paths(compare: impl FnOnce([NamedPath<'_>; 5], [Pid; 3]) -> Vec<Strin
         format!("--port {port} --env PORT={port} --on db-1 --mode available --from web-1={far} --from db-1={near}");
     hosts.until(0, &format!("workload add api --run {} {flags} --prove-after 1", program.display()), |_| true);
     let replica = taker.accept().unwrap().0;
-    replica.set_read_timeout(Some(PATIENCE)).unwrap();
+    replica.set_read_timeout(Some(WAIT_TIMEOUT)).unwrap();
     for address in [far, near] {
         until("the workload's address", || TcpStream::connect(address).ok());
     }
@@ -304,13 +304,13 @@ fn compare_paths(compare: impl FnOnce([NamedPath<'_>; 5], [Pid; 3]) -> Vec<Strin
     let balancer = Balancer::start("engine = 'custom'", &database.line(), monitor, &routing);
     until("the primary", || balancer.primary());
 
-    SockRef::from(&target).set_read_timeout(Some(PATIENCE)).unwrap();
+    SockRef::from(&target).set_read_timeout(Some(WAIT_TIMEOUT)).unwrap();
     let ways: [NamedPath<'_>; 5] = [
         ("plain", plain, &|| Some(target.accept().ok()?.0)),
         ("a link", link, &|| Some(target.accept().ok()?.0)),
         ("a workload's address", far, &|| take_from(&replica)),
         ("a workload's address on its own host", near, &|| take_from(&replica)),
-        ("the balancer", ([127, 0, 0, 1], balancer.rw).into(), &|| taken.recv_timeout(PATIENCE).ok()),
+        ("the balancer", ([127, 0, 0, 1], balancer.rw).into(), &|| taken.recv_timeout(WAIT_TIMEOUT).ok()),
     ];
     let wrong = compare(ways, [hosts.worker(1), hosts.worker(2), Pid::from_raw(balancer.pid().cast_signed()).unwrap()]);
     hosts.cli(0, "workload stop api");

@@ -8,7 +8,7 @@ use std::{
 };
 
 use postroad_test_support::{
-    hosts::{Hosts, PATIENCE},
+    hosts::{Hosts, WAIT_TIMEOUT},
     workloads::{SERVER, cluster},
 };
 use serde_json::{Value, json};
@@ -116,7 +116,7 @@ fn long_command_does_not_block_ping_and_can_be_cancelled() {
 
     writeln!(input, "{}", json!({ "method": "notifications/cancelled", "params": { "requestId": "stop api" } }))
         .unwrap();
-    asked.set_read_timeout(Some(PATIENCE)).unwrap();
+    asked.set_read_timeout(Some(WAIT_TIMEOUT)).unwrap();
     std::io::copy(&mut asked, &mut std::io::sink()).expect("the command ended");
     drop(input);
     assert!(output.next().is_none() && server.wait().unwrap().success());

@@ -28,10 +28,10 @@ use quinn_udp::{RecvMeta, Transmit};
 
 const LOOPBACK: &str = "127.0.0.1:0";
 /// This is not a measured bound. It only ends the wait if the test fails.
-const PATIENCE: Duration = Duration::from_secs(20);
+const WAIT_TIMEOUT: Duration = Duration::from_secs(20);
 
 async fn soon<T>(future: impl Future<Output = T>) -> T {
-    tokio::time::timeout(PATIENCE, future).await.expect("timed out")
+    tokio::time::timeout(WAIT_TIMEOUT, future).await.expect("timed out")
 }
 
 // ---- clock ----
@@ -350,7 +350,7 @@ async fn pair() -> (TcpStream, std::net::TcpStream) {
     let listener = std::net::TcpListener::bind(LOOPBACK).unwrap();
     let ours = soon(SystemNetwork::default().tcp_connect(listener.local_addr().unwrap())).await.unwrap();
     let (peer, _) = listener.accept().unwrap();
-    peer.set_read_timeout(Some(PATIENCE)).unwrap();
+    peer.set_read_timeout(Some(WAIT_TIMEOUT)).unwrap();
     (ours, peer)
 }
 

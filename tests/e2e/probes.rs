@@ -23,7 +23,7 @@ use postroad_cluster::{
     },
     id::Version,
 };
-use postroad_test_support::{again, hosts::PATIENCE, mariadb, ports, postgres, wait::eventually};
+use postroad_test_support::{again, hosts::WAIT_TIMEOUT, mariadb, ports, postgres, wait::eventually};
 use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, DnType, IsCa, KeyPair};
 use rustix::process::{Pid, Signal, kill_process};
 use time::OffsetDateTime;
@@ -309,7 +309,7 @@ async fn most_probes_resume_the_last_session() {
     for protocol in [Protocol::Tls, Protocol::Https] {
         // A probe only waits for tickets for as long as its handshake took, so a busy machine may cause an extra full
         // handshake.
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + WAIT_TIMEOUT;
         loop {
             let [whole, resumed] = count(protocol).await;
             if (whole, resumed) == (2, 18) {
@@ -358,7 +358,7 @@ async fn postgresql_probes_are_rarely_logged_and_fail_while_sessions_are_rejecte
     let _session = admin.connect_raw(stream, tokio_postgres::NoTls).await.unwrap();
     let pid = fs::read_to_string(cluster.data(0).join("postmaster.pid")).unwrap();
     kill_process(Pid::from_raw(pid.lines().next().unwrap().parse().unwrap()).unwrap(), Signal::TERM).unwrap();
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + WAIT_TIMEOUT;
     while !log().contains("smart shutdown") {
         assert!(Instant::now() < deadline, "{}", log());
         tokio::time::sleep(Duration::from_millis(50)).await;

@@ -15,7 +15,7 @@ use std::{
 use postroad_cluster::refusal::Code;
 use postroad_test_support::{
     advised,
-    hosts::{CommandOutput, Hosts, PATIENCE},
+    hosts::{CommandOutput, Hosts, WAIT_TIMEOUT},
     source,
 };
 use rustix::process::Signal;
@@ -106,7 +106,7 @@ impl Operator {
         if case.refused.ends_with(": node") {
             return self.run(case.refused);
         }
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + WAIT_TIMEOUT;
         loop {
             let output = self.cli(case.refused);
             if !output.json["data"].is_null() {

@@ -13,7 +13,7 @@ use std::{
 
 use data_encoding::BASE64;
 use postroad_test_support::{
-    hosts::{Hosts, PATIENCE},
+    hosts::{Hosts, WAIT_TIMEOUT},
     ports::free_port,
     programs,
     wait::eventually,
@@ -58,7 +58,7 @@ struct Connection(BufReader<TcpStream>);
 impl Connection {
     fn open(port: u16) -> Self {
         let tcp = TcpStream::connect(("127.0.0.1", port)).unwrap();
-        tcp.set_read_timeout(Some(PATIENCE)).unwrap();
+        tcp.set_read_timeout(Some(WAIT_TIMEOUT)).unwrap();
         Self(BufReader::new(tcp))
     }
 

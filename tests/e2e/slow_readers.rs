@@ -14,7 +14,7 @@ use std::{
 };
 
 use postroad_test_support::{
-    hosts::{Hosts, PATIENCE},
+    hosts::{Hosts, WAIT_TIMEOUT},
     ports,
     servers::until,
 };
@@ -67,7 +67,7 @@ fn read_head(reader: &mut BufReader<impl io::Read>) -> io::Result<String> {
 fn request(address: SocketAddr, path: &str) -> Option<BufReader<TcpStream>> {
     let socket = Socket::new(Domain::IPV4, Type::STREAM, None).unwrap();
     socket.set_recv_buffer_size(64 << 10).unwrap();
-    socket.set_read_timeout(Some(PATIENCE)).unwrap();
+    socket.set_read_timeout(Some(WAIT_TIMEOUT)).unwrap();
     socket.connect(&address.into()).ok()?;
     let mut reader = BufReader::new(TcpStream::from(socket));
     reader.get_mut().write_all(format!("GET {path} HTTP/1.0\r\nHost: localhost\r\n\r\n").as_bytes()).ok()?;

@@ -18,7 +18,7 @@ use socket2::{Domain, SockRef, Socket, Type};
 use tokio::task::JoinHandle;
 
 /// This is not a measured bound. It only ends the wait if the test fails.
-const PATIENCE: Duration = Duration::from_mins(1);
+const WAIT_TIMEOUT: Duration = Duration::from_mins(1);
 
 /// The address for a socket that can use any port.
 const LOOPBACK: &str = "127.0.0.1:0";
@@ -62,8 +62,8 @@ impl Path {
         let connected = network.tcp_connect(server.local_addr().unwrap()).await.unwrap();
         let node = server.accept().unwrap().0;
         for socket in [&client, &node] {
-            socket.set_read_timeout(Some(PATIENCE)).unwrap();
-            socket.set_write_timeout(Some(PATIENCE)).unwrap();
+            socket.set_read_timeout(Some(WAIT_TIMEOUT)).unwrap();
+            socket.set_write_timeout(Some(WAIT_TIMEOUT)).unwrap();
         }
         let splice = splicer.splice(accepted, connected, first.to_vec());
         (splicer, splice, client, node)
@@ -75,7 +75,7 @@ impl Path {
 }
 
 async fn soon<T>(future: impl Future<Output = T>) -> T {
-    tokio::time::timeout(PATIENCE, future).await.expect("timed out")
+    tokio::time::timeout(WAIT_TIMEOUT, future).await.expect("timed out")
 }
 
 /// Closes a socket once its FIN has been acknowledged. `SO_LINGER` would not work, because the close returns
@@ -112,7 +112,7 @@ fn assert_reset(socket: &TcpStream) {
 
 /// Asserts that the socket was reset. After EOF, only a writer can detect that, not a reader.
 fn assert_broken(mut socket: &TcpStream) {
-    let until = Instant::now() + PATIENCE;
+    let until = Instant::now() + WAIT_TIMEOUT;
     while socket.write(b".").is_ok() {
         assert!(Instant::now() < until, "the socket still accepts writes");
         thread::sleep(Duration::from_millis(1));
@@ -139,7 +139,7 @@ async fn repeatedly_suspended_path_loses_no_data_or_eof() {
     client.shutdown(Shutdown::Write).unwrap();
     let (go, may_go) = std::sync::mpsc::channel();
     let reading = thread::spawn(move || {
-        may_go.recv_timeout(PATIENCE).unwrap();
+        may_go.recv_timeout(WAIT_TIMEOUT).unwrap();
         read_to_end(&client).unwrap()
     });
     let spliced = soon(async {
@@ -250,7 +250,7 @@ async fn aborts_if_peer_never_reads_remaining_data() {
     let short = SpliceTimeouts { silent: Duration::from_millis(500), ..SpliceTimeouts::default() };
     for (waits, floods) in [(short, false), (SpliceTimeouts::default(), true)] {
         let Path { mut client, mut node, spliced } = Path::open(waits, b"").await;
-        SockRef::from(&client).set_linger(Some(PATIENCE)).unwrap();
+        SockRef::from(&client).set_linger(Some(WAIT_TIMEOUT)).unwrap();
         client.write_all(&vec![7; 400_000]).unwrap();
         drop(client);
         let bytes = vec![7; 64 << 10];

@@ -11,7 +11,7 @@ use std::{
 };
 
 use postroad_test_support::{
-    hosts::{Hosts, PATIENCE},
+    hosts::{Hosts, WAIT_TIMEOUT},
     ports,
     wait::eventually,
 };
@@ -55,8 +55,8 @@ impl Exchange {
 
     fn request(self, link: SocketAddr) -> TcpStream {
         let mut tcp = TcpStream::connect(link).unwrap();
-        tcp.set_read_timeout(Some(PATIENCE)).unwrap();
-        tcp.set_write_timeout(Some(PATIENCE)).unwrap();
+        tcp.set_read_timeout(Some(WAIT_TIMEOUT)).unwrap();
+        tcp.set_write_timeout(Some(WAIT_TIMEOUT)).unwrap();
         tcp.write_all([u32::from(self.is_upload), self.start, self.length].map(u32::to_be_bytes).as_flattened())
             .unwrap();
         if self.is_upload {

@@ -8,7 +8,7 @@ use std::{
 };
 
 use postroad_test_support::{
-    hosts::{Hosts, PATIENCE},
+    hosts::{Hosts, WAIT_TIMEOUT},
     networks::Networks,
     programs,
 };
@@ -79,7 +79,7 @@ fn a_host_without_udp_is_part_of_the_cluster() {
     hosts.cli(0, "link add echo --from web-1=127.0.0.1:7001 --to ams-1=127.0.0.1:7000").done();
     hosts.until(WEB, "status", |status| status["links"][0]["listener"] == "open");
     let mut tcp = networks.on(WEB, || TcpStream::connect("127.0.0.1:7001").unwrap());
-    tcp.set_read_timeout(Some(PATIENCE)).unwrap();
+    tcp.set_read_timeout(Some(WAIT_TIMEOUT)).unwrap();
     let steady = busy(&mut tcp, Duration::from_secs(2));
     hosts.signal(1, Signal::KILL);
     let killed = busy(&mut tcp, Duration::from_secs(5));

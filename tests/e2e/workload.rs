@@ -13,7 +13,7 @@ use std::{
 
 use postroad_test_support::{
     advised,
-    hosts::{CommandOutput, Hosts, PATIENCE},
+    hosts::{CommandOutput, Hosts, WAIT_TIMEOUT},
     ports::free_port,
     programs,
     wait::eventually,
@@ -315,7 +315,7 @@ fn several_replicas_share_the_work() {
     hosts.cli(0, "workload set api --on any").done();
     hosts.cli(0, "node remove par-1 --yes").done();
     let ended = |host| {
-        let until = Instant::now() + PATIENCE;
+        let until = Instant::now() + WAIT_TIMEOUT;
         while networks.on(host, || ask(8_080)).is_some() {
             assert!(Instant::now() < until, "the replica on host {host} should keep running");
             std::thread::sleep(Duration::from_millis(200));
@@ -372,7 +372,7 @@ fn missing_program_is_reported() {
     let began = Instant::now();
     let added = hosts.cli(0, "workload add api --run /srv/none --on any");
     assert_eq!(added.exit, 5, "{}", added.json);
-    assert!(began.elapsed() < PATIENCE, "{}", added.json);
+    assert!(began.elapsed() < WAIT_TIMEOUT, "{}", added.json);
     // A replica without a port or health check counts as running during each brief start attempt.
     hosts.until(0, "workload show api", |shown| shown["status"]["state"] == "down");
     let status = hosts.until(0, "status", |status| status["problems"].to_string().contains("WORKLOAD_DOWN"));

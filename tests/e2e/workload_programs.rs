@@ -9,7 +9,7 @@ use std::{
 };
 
 use postroad_test_support::{
-    hosts::{Hosts, PATIENCE},
+    hosts::{Hosts, WAIT_TIMEOUT},
     ports::free_port,
     programs,
     wait::eventually,
@@ -78,7 +78,7 @@ impl Server {
     fn until_it_answers(&self, body: &str) {
         let get = || {
             let mut tcp = TcpStream::connect(("127.0.0.1", self.port)).ok()?;
-            tcp.set_read_timeout(Some(PATIENCE)).ok()?;
+            tcp.set_read_timeout(Some(WAIT_TIMEOUT)).ok()?;
             tcp.write_all(b"GET / HTTP/1.0\r\n\r\n").ok()?;
             let mut response = String::new();
             tcp.read_to_string(&mut response).ok().map(|_| response)

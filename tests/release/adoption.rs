@@ -31,7 +31,7 @@ use postroad_test_support::{
         engine::{self, Engine, Product, compose_tool},
         image::Image,
     },
-    hosts::PATIENCE,
+    hosts::WAIT_TIMEOUT,
     workloads::node_of,
 };
 use serde_json::{Value, json};
@@ -75,7 +75,7 @@ fn block<T>(future: impl Future<Output = T>) -> T {
 
 /// Retries a call, as a node does, while the engine times out on a busy machine.
 fn with_retries<T>(call: impl Fn() -> Result<T, EngineError>) -> Result<T, EngineError> {
-    let deadline = Instant::now() + 4 * PATIENCE;
+    let deadline = Instant::now() + 4 * WAIT_TIMEOUT;
     loop {
         match call() {
             Err(error) if error.is_transient() && Instant::now() < deadline => sleep(Duration::from_millis(200)),

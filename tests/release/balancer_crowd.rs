@@ -11,7 +11,7 @@ use postroad_test_support::{
     balancer::Balancer,
     mysql_node::{CUSTOM, MysqlNode},
     namespace,
-    servers::PATIENCE,
+    servers::WAIT_TIMEOUT,
     skip,
 };
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
@@ -79,9 +79,9 @@ fn twenty_thousand_connections_need_no_threads_and_survive_server_list_change() 
     for number in 0..count {
         let port = if number.is_multiple_of(2) { balancer.rw } else { balancer.ro };
         let client = TcpStream::connect(("127.0.0.1", port)).unwrap();
-        let server: TcpStream = taken.recv_timeout(PATIENCE).unwrap();
-        client.set_read_timeout(Some(PATIENCE)).unwrap();
-        server.set_read_timeout(Some(PATIENCE)).unwrap();
+        let server: TcpStream = taken.recv_timeout(WAIT_TIMEOUT).unwrap();
+        client.set_read_timeout(Some(WAIT_TIMEOUT)).unwrap();
+        server.set_read_timeout(Some(WAIT_TIMEOUT)).unwrap();
         connections.push((client, server));
     }
     let threads = count_threads(balancer.pid());

@@ -18,12 +18,12 @@ use serde_json::Value;
 const SHOP: &str = "shop.test";
 
 /// Longer than the time for which one order blocks the next, including the backoff after it.
-const PATIENCE: Duration = Duration::from_mins(4);
+const WAIT_TIMEOUT: Duration = Duration::from_mins(4);
 
 /// Waits until a host's entry for `name` satisfies `wanted`.
 #[track_caller]
 fn until(site: &AcmeSite, host: usize, name: &str, wanted: impl Fn(&Value) -> bool) -> Value {
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + WAIT_TIMEOUT;
     loop {
         let output = site.hosts.cli(host, "certificate list");
         let known = named(&output.json["data"], name);

@@ -10,7 +10,7 @@ use std::{
 };
 
 use postroad_test_support::{
-    hosts::{Hosts, PATIENCE},
+    hosts::{Hosts, WAIT_TIMEOUT},
     ports::free_port,
     programs,
     site::{CurlResponse, IngressSite, curl},
@@ -126,7 +126,7 @@ fn django_works_with_its_security_settings_and_its_bad_versions_are_rolled_back(
         "POST /upload HTTP/1.1\r\nHost: shop.localhost\r\nX-Forwarded-Proto: https\r\nContent-Length: 1200000\r\n\r\n";
     let deploy = hosts.begin(0, "workload set shop --env VERSION=2");
     let mut upload = site.send(2, head);
-    upload.set_write_timeout(Some(PATIENCE)).unwrap();
+    upload.set_write_timeout(Some(WAIT_TIMEOUT)).unwrap();
     for _ in 0..150 {
         thread::sleep(Duration::from_millis(100));
         upload.write_all(&[b'x'; 8_000]).unwrap();

@@ -8,7 +8,7 @@ use std::{
 };
 
 use postroad_test_support::{
-    hosts::{Hosts, PATIENCE},
+    hosts::{Hosts, WAIT_TIMEOUT},
     programs,
     workloads::cluster_on,
 };
@@ -88,7 +88,7 @@ fn has_stopped(hosts: &Hosts, host: usize) -> bool {
 
 #[track_caller]
 fn until(hosts: &Hosts, what: &str, holds: impl Fn() -> bool) {
-    let deadline = Instant::now() + 2 * PATIENCE;
+    let deadline = Instant::now() + 2 * WAIT_TIMEOUT;
     while !holds() {
         assert!(Instant::now() < deadline, "{what}: {}", hosts.cli(0, "workload show api").text);
         sleep(Duration::from_millis(50));

@@ -11,7 +11,7 @@ use std::{
 
 use postroad_test_support::{
     balancer::Balancer,
-    hosts::{Hosts, PATIENCE},
+    hosts::{Hosts, WAIT_TIMEOUT},
     ports::free_port,
     postgres::PostgresCluster,
     servers::{APPLICATION_PASSWORD, MONITOR_PASSWORD, until},
@@ -46,7 +46,7 @@ impl Psql {
 
     #[track_caller]
     fn line(&self) -> String {
-        self.lines.recv_timeout(PATIENCE).expect("psql should print a line")
+        self.lines.recv_timeout(WAIT_TIMEOUT).expect("psql should print a line")
     }
 
     #[track_caller]

@@ -8,7 +8,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use postroad_test_support::hosts::{Hosts, PATIENCE};
+use postroad_test_support::hosts::{Hosts, WAIT_TIMEOUT};
 use rustix::process::{Pid, Signal, kill_process};
 
 const PAST_HANG_TIMEOUT: Duration = Duration::from_secs(12);
@@ -27,7 +27,7 @@ fn node(hang_timeout: Duration) -> Hosts {
 fn until_logged(hosts: &Hosts, text: &str, count: usize) {
     let began = Instant::now();
     while hosts.log(0).matches(text).count() < count {
-        assert!(began.elapsed() < PATIENCE, "{text}: {}", hosts.log(0));
+        assert!(began.elapsed() < WAIT_TIMEOUT, "{text}: {}", hosts.log(0));
         sleep(Duration::from_millis(10));
     }
 }

@@ -18,7 +18,7 @@ use std::{
 
 use postroad_test_support::{
     clients::{Flow, echo_server, eventually},
-    hosts::{Hosts, PATIENCE},
+    hosts::{Hosts, WAIT_TIMEOUT},
     ports::{free_address, free_port},
     streams::Processes,
     workloads::{NAMES, ask, cluster},
@@ -68,8 +68,8 @@ impl Drop for Spinner {
 fn exchange_messages(link: SocketAddr, bytes: usize, is_over: &Arc<AtomicBool>) -> JoinHandle<()> {
     let message = move |number: u64| number.to_be_bytes().repeat(bytes / 8);
     let mut reading = TcpStream::connect(link).unwrap();
-    reading.set_read_timeout(Some(PATIENCE)).unwrap();
-    reading.set_write_timeout(Some(PATIENCE)).unwrap();
+    reading.set_read_timeout(Some(WAIT_TIMEOUT)).unwrap();
+    reading.set_write_timeout(Some(WAIT_TIMEOUT)).unwrap();
     let mut writing = reading.try_clone().unwrap();
     let is_over = Arc::clone(is_over);
     let (announce, announced) = channel();

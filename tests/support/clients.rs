@@ -7,19 +7,19 @@ use std::{
     time::{Duration, Instant},
 };
 
-use super::{echo, hosts::PATIENCE};
+use super::{echo, hosts::WAIT_TIMEOUT};
 
 /// The timeout for a single attempt in a retry loop.
 const ATTEMPT: Duration = Duration::from_secs(5);
 
 #[track_caller]
 pub fn eventually<T>(what: &str, mut attempt: impl FnMut() -> Option<T>) -> T {
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + WAIT_TIMEOUT;
     loop {
         if let Some(found) = attempt() {
             return found;
         }
-        assert!(Instant::now() < deadline, "timed out after {PATIENCE:?} waiting until {what}");
+        assert!(Instant::now() < deadline, "timed out after {WAIT_TIMEOUT:?} waiting until {what}");
         thread::sleep(Duration::from_millis(100));
     }
 }
@@ -46,7 +46,7 @@ impl Flow {
             let mut flow = Self(send(link, b"")?);
             flow.echoes().then_some(flow)
         });
-        flow.0.set_read_timeout(Some(PATIENCE)).unwrap();
+        flow.0.set_read_timeout(Some(WAIT_TIMEOUT)).unwrap();
         flow
     }
 

@@ -11,7 +11,7 @@ use std::{
 
 use serde_json::Value;
 
-use super::wait::{PATIENCE, eventually};
+use super::wait::{WAIT_TIMEOUT, eventually};
 
 /// Sends a raw HTTP request, and returns the status, headers and body of the response.
 pub fn request(console: &str, method: &str, path: &str, headers: &str) -> (u16, String, String) {
@@ -21,7 +21,7 @@ pub fn request(console: &str, method: &str, path: &str, headers: &str) -> (u16, 
 fn send(console: &str, method: &str, path: &str, headers: &str, body: &str) -> (u16, String, String) {
     let address = console.trim_start_matches("http://");
     let mut stream = TcpStream::connect(address).unwrap();
-    stream.set_read_timeout(Some(PATIENCE)).unwrap();
+    stream.set_read_timeout(Some(WAIT_TIMEOUT)).unwrap();
     let host = if headers.contains("Host:") { String::new() } else { format!("Host: {address}\r\n") };
     // Use a single write. A server that rejects the headers and closes would respond to a later body with a reset.
     let request = format!("{method} {path} HTTP/1.1\r\n{host}{headers}Connection: close\r\n\r\n{body}");

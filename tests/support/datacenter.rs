@@ -21,7 +21,7 @@ pub const LAPTOP: &str = "laptop";
 const SERVERS: [&str; 7] = ["ams-1", "fra-1", "par-1", "lon-1", "waw-1", "mad-1", "osl-1"];
 
 /// The timeout for a command or a wait. A rollout alone takes a minute, and four hosts share a busy machine.
-const PATIENCE: Duration = Duration::from_mins(5);
+const WAIT_TIMEOUT: Duration = Duration::from_mins(5);
 
 const PASSPHRASE: &str = "four random words";
 
@@ -114,7 +114,7 @@ impl Datacenter {
 
     /// Runs a shell script on `[USER@]HOST` without a terminal. The script stops at the first failing line.
     pub fn attempt(&self, at: &str, script: &str) -> CommandResult {
-        let limit = PATIENCE.as_secs().to_string();
+        let limit = WAIT_TIMEOUT.as_secs().to_string();
         let output = self.command(&["on", at, "timeout", &limit, "bash", "-ec", script]).output().unwrap();
         let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).trim().to_owned();
         CommandResult { exit: output.status.code(), output: text(&output.stdout), errors: text(&output.stderr) }
@@ -138,7 +138,7 @@ impl Datacenter {
                 return ended.output;
             }
             assert!(
-                began.elapsed() < PATIENCE,
+                began.elapsed() < WAIT_TIMEOUT,
                 "{at}: timed out waiting for {script}\n{}\n{}",
                 ended.printed(),
                 self.logs()
@@ -255,7 +255,7 @@ impl Terminal {
     pub fn watch<T>(&mut self, mut find: impl FnMut(&str) -> Option<T>) -> Option<T> {
         let began = Instant::now();
         loop {
-            assert!(began.elapsed() < PATIENCE, "timed out waiting for the command to exit:\n{}", self.text());
+            assert!(began.elapsed() < WAIT_TIMEOUT, "timed out waiting for the command to exit:\n{}", self.text());
             match self.printed.recv_timeout(Duration::from_millis(300)) {
                 Ok(bytes) => self.screen.extend(bytes),
                 Err(RecvTimeoutError::Timeout) => self.respond_to_prompts(),

@@ -13,7 +13,7 @@ use std::{
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 
-use super::{paths, wait::PATIENCE};
+use super::{paths, wait::WAIT_TIMEOUT};
 
 /// A running demo. It is stopped on drop.
 pub struct DemoFleet {
@@ -42,7 +42,7 @@ impl DemoFleet {
         });
         let mut directory = None;
         let mut console = None;
-        let until = Instant::now() + 2 * PATIENCE;
+        let until = Instant::now() + 2 * WAIT_TIMEOUT;
         while console.is_none() {
             let wait = until.saturating_duration_since(Instant::now());
             let line = receiver.recv_timeout(wait).expect("the demo should print its console address");

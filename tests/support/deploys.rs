@@ -19,7 +19,7 @@ use rustix::process::Signal;
 use serde_json::Value;
 
 use super::{
-    hosts::{CommandOutput, Hosts, PATIENCE},
+    hosts::{CommandOutput, Hosts, WAIT_TIMEOUT},
     networks::Networks,
     workloads::cluster_on,
 };
@@ -173,14 +173,14 @@ fn serving_cluster() -> Option<Hosts> {
     hosts.until(MEMBER, "workload show api", |_| true);
     hosts.cli(MEMBER, "workload wait api --timeout 120").done();
     let networks = hosts.networks();
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + WAIT_TIMEOUT;
     while let Err(error) = networks.on(FRONT, || get(INGRESS, "/first")) {
         assert!(Instant::now() < deadline, "the ingress is not responding: {error}\n{}", hosts.log(FRONT));
         sleep(ASK_EVERY);
     }
     // An election on a busy machine may have chosen another node.
     while hosts.until(FRONT, "control list", |control| control["leader"].is_u64())["leader"] != 1 {
-        assert!(Instant::now() < deadline + PATIENCE, "{} did not become the leader", HOSTS[LEADER]);
+        assert!(Instant::now() < deadline + WAIT_TIMEOUT, "{} did not become the leader", HOSTS[LEADER]);
         hosts.cli(FRONT, "control step-down");
     }
     Some(hosts)
@@ -201,7 +201,7 @@ impl Case {
         if self.kills_leader {
             // For a bad version, the worst time to lose the leader is when a node has a failure to report.
             let moment = if self.version == Version::Good { &started } else { &defect };
-            let deadline = Instant::now() + 2 * PATIENCE + Duration::from_secs(self.unhealthy_after.into());
+            let deadline = Instant::now() + 2 * WAIT_TIMEOUT + Duration::from_secs(self.unhealthy_after.into());
             while !moment.exists() && Instant::now() < deadline {
                 sleep(Duration::from_millis(10));
             }
@@ -289,7 +289,7 @@ impl Deploy {
 pub fn get(port: u16, path: &str) -> Result<String, String> {
     let exchange = || {
         let mut tcp = TcpStream::connect(("127.0.0.1", port))?;
-        tcp.set_read_timeout(Some(PATIENCE))?;
+        tcp.set_read_timeout(Some(WAIT_TIMEOUT))?;
         tcp.write_all(format!("GET {path} HTTP/1.1\r\nHost: example.org\r\nConnection: close\r\n\r\n").as_bytes())?;
         let mut response = String::new();
         tcp.read_to_string(&mut response).map(|_| response)

@@ -6,7 +6,7 @@ use std::{
     thread,
 };
 
-use super::{hosts::PATIENCE, wait::eventually};
+use super::{hosts::WAIT_TIMEOUT, wait::eventually};
 
 /// Serves until the process exits, and returns the listening address.
 pub fn serve(listener: TcpListener) -> SocketAddr {
@@ -34,7 +34,7 @@ pub fn open(address: SocketAddr) -> TcpStream {
 #[track_caller]
 pub fn works(mut tcp: &TcpStream) -> bool {
     let mut word = [0; 4];
-    tcp.set_read_timeout(Some(PATIENCE)).unwrap();
+    tcp.set_read_timeout(Some(WAIT_TIMEOUT)).unwrap();
     let response = tcp.write_all(b"ping").and_then(|()| tcp.read_exact(&mut word));
     assert!(!response.as_ref().is_err_and(|error| error.kind() == io::ErrorKind::WouldBlock), "the connection hangs");
     response.is_ok() && word == *b"ping"

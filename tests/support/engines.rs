@@ -24,7 +24,7 @@ use self::{
     image::Image,
 };
 use super::{
-    hosts::{Hosts, PATIENCE},
+    hosts::{Hosts, WAIT_TIMEOUT},
     programs,
     workloads::NAMES,
 };
@@ -155,7 +155,7 @@ impl EngineEnv {
     /// Waits for a condition. On failure, it prints the last log lines of all nodes and engines.
     #[track_caller]
     pub fn eventually(&self, what: &str, mut holds: impl FnMut() -> bool) {
-        let deadline = Instant::now() + 2 * PATIENCE;
+        let deadline = Instant::now() + 2 * WAIT_TIMEOUT;
         while !holds() {
             assert!(Instant::now() < deadline, "timed out waiting until {what}\n{}", self.logs());
             sleep(Duration::from_millis(50));

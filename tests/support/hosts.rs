@@ -24,7 +24,10 @@ use super::{
 };
 
 /// The timeout for every wait. It is long enough for a loaded machine.
-pub const PATIENCE: Duration = Duration::from_secs(40);
+pub const WAIT_TIMEOUT: Duration = Duration::from_secs(40);
+
+#[deprecated(note = "use `WAIT_TIMEOUT`")]
+pub const PATIENCE: Duration = WAIT_TIMEOUT;
 
 /// The hosts of one cluster. Their processes are stopped on drop.
 pub struct Hosts {
@@ -175,7 +178,7 @@ impl Hosts {
     #[track_caller]
     pub fn until(&self, host: usize, line: &str, wanted: impl Fn(&Value) -> bool) -> Value {
         let started = Instant::now();
-        let deadline = started + PATIENCE;
+        let deadline = started + WAIT_TIMEOUT;
         loop {
             let output = self.cli(host, line);
             if !output.json["data"].is_null() && wanted(&output.json["data"]) {
@@ -327,7 +330,7 @@ fn end(supervisor: &mut Child, signal: Signal) -> Option<i32> {
     kill_process(Pid::from_child(supervisor), signal).unwrap();
     let code = supervisor.wait().unwrap().code();
     if let Some(worker) = worker {
-        let _ = poll(&mut [PollFd::new(&worker, PollFlags::IN)], PATIENCE.try_into().ok().as_ref());
+        let _ = poll(&mut [PollFd::new(&worker, PollFlags::IN)], WAIT_TIMEOUT.try_into().ok().as_ref());
     }
     code
 }

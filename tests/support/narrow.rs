@@ -12,7 +12,7 @@ use rustix::process::Signal;
 use serde_json::Value;
 
 use super::{
-    hosts::{Hosts, PATIENCE},
+    hosts::{Hosts, WAIT_TIMEOUT},
     networks::Networks,
     programs,
     servers::until,
@@ -108,8 +108,8 @@ impl NarrowFleet {
 
     pub fn connect(&self, port: u16) -> TcpStream {
         let tcp = self.hosts.networks().on(WEB, move || TcpStream::connect(("127.0.0.1", port)).unwrap());
-        tcp.set_read_timeout(Some(PATIENCE)).unwrap();
-        tcp.set_write_timeout(Some(PATIENCE)).unwrap();
+        tcp.set_read_timeout(Some(WAIT_TIMEOUT)).unwrap();
+        tcp.set_write_timeout(Some(WAIT_TIMEOUT)).unwrap();
         tcp
     }
 

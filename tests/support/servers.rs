@@ -9,7 +9,10 @@ use std::{
 };
 
 /// The timeout for every wait. It is long enough for a loaded machine.
-pub const PATIENCE: Duration = Duration::from_mins(1);
+pub const WAIT_TIMEOUT: Duration = Duration::from_mins(1);
+
+#[deprecated(note = "use `WAIT_TIMEOUT`")]
+pub const PATIENCE: Duration = WAIT_TIMEOUT;
 /// The monitoring account's password.
 pub const MONITOR_PASSWORD: &str = "watching";
 pub const APPLICATION_PASSWORD: &str = "working";
@@ -22,7 +25,7 @@ pub fn until<T>(what: &str, mut done: impl FnMut() -> Option<T>) -> T {
         if let Some(value) = done() {
             return value;
         }
-        assert!(began.elapsed() < PATIENCE, "timed out after {PATIENCE:?} waiting until {what}");
+        assert!(began.elapsed() < WAIT_TIMEOUT, "timed out after {WAIT_TIMEOUT:?} waiting until {what}");
         std::thread::sleep(Duration::from_millis(20));
     }
 }

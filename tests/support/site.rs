@@ -13,7 +13,7 @@ use serde_json::Value;
 use socket2::{Domain, Socket, Type};
 
 use super::{
-    hosts::{Hosts, PATIENCE},
+    hosts::{Hosts, WAIT_TIMEOUT},
     ports, programs,
 };
 
@@ -139,7 +139,7 @@ impl IngressSite {
         socket.bind(&SocketAddr::from(([127, 0, 0, source], 0)).into()).unwrap();
         socket.connect(&SocketAddr::from((Ipv4Addr::LOCALHOST, self.plain)).into()).unwrap();
         let mut tcp = TcpStream::from(socket);
-        tcp.set_read_timeout(Some(PATIENCE)).unwrap();
+        tcp.set_read_timeout(Some(WAIT_TIMEOUT)).unwrap();
         tcp.write_all(bytes.as_ref()).unwrap();
         tcp
     }

@@ -18,7 +18,7 @@ use rustix::{
     termios::{LocalModes, Winsize, tcgetattr, tcsetwinsize},
 };
 
-use super::hosts::{Hosts, PATIENCE};
+use super::hosts::{Hosts, WAIT_TIMEOUT};
 
 /// A script that only SIGKILL can stop.
 const STUBBORN: &str = "trap '' HUP TERM PIPE; echo ready; while :; do sleep 1; done";
@@ -57,7 +57,7 @@ impl Terminal {
 
     #[track_caller]
     pub fn shows(&mut self, text: &str) {
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + WAIT_TIMEOUT;
         let mut buffer = [0; 4_096];
         while !self.seen.contains(text) {
             let left = deadline.saturating_duration_since(Instant::now()).try_into().unwrap();
@@ -97,7 +97,7 @@ impl Mark {
 
     #[track_caller]
     pub fn ends(&self) {
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + WAIT_TIMEOUT;
         while self.runs() {
             assert!(Instant::now() < deadline, "the command is still running");
             thread::sleep(Duration::from_millis(100));

@@ -10,7 +10,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use super::{hosts::PATIENCE, paths, programs, skip::skip};
+use super::{hosts::WAIT_TIMEOUT, paths, programs, skip::skip};
 
 /// The arguments that create a single-node cluster. They follow `postroad` and its global flags.
 pub const INIT: &str = "init harbour --name ams-1 --advertise 127.0.0.1:9443 --authority /tmp/authority \
@@ -61,7 +61,7 @@ impl Systemd {
     fn output(&self, script: &str) -> Output {
         let mut command = Command::new("timeout");
         command.env_clear().env("PATH", "/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin");
-        command.args([&(PATIENCE * 2).as_secs().to_string(), "nsenter", "--all", "--target", &self.pid]);
+        command.args([&(WAIT_TIMEOUT * 2).as_secs().to_string(), "nsenter", "--all", "--target", &self.pid]);
         // Only the host has this directory, so the check protects against a reused pid.
         command.args(["bash", "-ec", &format!("test -d /run/whole-proc; cd /\n{script}")]);
         command.stdin(Stdio::null()).output().unwrap()
@@ -89,7 +89,7 @@ impl Systemd {
         let began = Instant::now();
         loop {
             let output = self.output(script);
-            if output.status.success() || began.elapsed() > PATIENCE {
+            if output.status.success() || began.elapsed() > WAIT_TIMEOUT {
                 return self.expect_success(script, &output);
             }
             sleep(Duration::from_millis(200));
@@ -110,7 +110,7 @@ impl Systemd {
         self.output("systemctl exit");
         let began = Instant::now();
         while self.path("/").exists() {
-            assert!(began.elapsed() < PATIENCE, "{:?}", self.output("systemctl list-jobs"));
+            assert!(began.elapsed() < WAIT_TIMEOUT, "{:?}", self.output("systemctl list-jobs"));
             sleep(Duration::from_millis(50));
         }
     }

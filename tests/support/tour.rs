@@ -30,7 +30,10 @@ use super::{
 };
 
 /// The timeout for every wait. It is long enough for a loaded machine.
-pub const PATIENCE: Duration = Duration::from_mins(1);
+pub const WAIT_TIMEOUT: Duration = Duration::from_mins(1);
+
+#[deprecated(note = "use `WAIT_TIMEOUT`")]
+pub const PATIENCE: Duration = WAIT_TIMEOUT;
 
 const PAUSE: Duration = Duration::from_millis(200);
 
@@ -272,7 +275,7 @@ impl Tour {
 
     /// Runs a step, retrying if it waits for a condition. Fails unless the result is what the script expects.
     pub fn take(&mut self, step: &Step) -> Outcome {
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + WAIT_TIMEOUT;
         loop {
             let outcome = self.attempt(step);
             if step.is_met_by(&outcome) {
@@ -370,7 +373,7 @@ impl Tour {
     /// Opens a long-lived connection, and checks that a response arrives on it.
     fn open_flow(&mut self, address: &str) -> std::io::Result<()> {
         let mut tcp = TcpStream::connect(address)?;
-        tcp.set_read_timeout(Some(PATIENCE))?;
+        tcp.set_read_timeout(Some(WAIT_TIMEOUT))?;
         tcp.write_all(b"GET / HTTP/1.1\r\n\r\n")?;
         tcp.read_exact(&mut [0])?;
         self.flows.push(tcp);

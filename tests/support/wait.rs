@@ -6,11 +6,14 @@ use std::{
 };
 
 /// The timeout for every wait. It is long enough for a loaded machine.
-pub const PATIENCE: Duration = Duration::from_secs(90);
+pub const WAIT_TIMEOUT: Duration = Duration::from_secs(90);
+
+#[deprecated(note = "use `WAIT_TIMEOUT`")]
+pub const PATIENCE: Duration = WAIT_TIMEOUT;
 
 #[track_caller]
 pub fn eventually(what: &str, mut holds: impl FnMut() -> bool) {
-    let until = Instant::now() + PATIENCE;
+    let until = Instant::now() + WAIT_TIMEOUT;
     while !holds() {
         assert!(Instant::now() < until, "timed out waiting until {what}");
         thread::sleep(Duration::from_millis(100));

@@ -9,7 +9,7 @@ use std::{
 
 use serde_json::Value;
 
-use super::hosts::{Hosts, PATIENCE};
+use super::hosts::{Hosts, WAIT_TIMEOUT};
 
 /// The names of the hosts; all are relays and run workloads.
 pub const NAMES: [&str; 3] = ["ams-1", "fra-1", "par-1"];
@@ -58,7 +58,7 @@ pub fn join_relays(hosts: &mut Hosts) {
 /// Sends a request to `port` and parses the response as a number. For [`SERVER`], that is its epoch.
 pub fn ask(port: u16) -> Option<u64> {
     let mut tcp = TcpStream::connect(("127.0.0.1", port)).ok()?;
-    tcp.set_read_timeout(Some(PATIENCE)).ok()?;
+    tcp.set_read_timeout(Some(WAIT_TIMEOUT)).ok()?;
     tcp.write_all(b"GET / HTTP/1.0\r\n\r\n").ok()?;
     let mut response = String::new();
     tcp.read_to_string(&mut response).ok()?;

@@ -173,7 +173,7 @@ mod tests {
     use super::*;
 
     /// Only a failing test waits this long. A busy machine can pause a thread for several seconds.
-    const PATIENCE: Duration = Duration::from_mins(1);
+    const WAIT_TIMEOUT: Duration = Duration::from_mins(1);
 
     /// A driver that counts its polls in `turns`, wakes itself after each one, and finishes after the given number.
     fn restless(
@@ -198,7 +198,7 @@ mod tests {
             let turns = Arc::default();
             let (done, ended) = oneshot::channel();
             DriverRuntime::current().spawn(restless(&turns, last, done));
-            timeout(PATIENCE, ended).await.expect("no wake is lost").unwrap();
+            timeout(WAIT_TIMEOUT, ended).await.expect("no wake is lost").unwrap();
             assert_eq!(turns.load(Ordering::Relaxed), last);
         }
     }
@@ -254,7 +254,7 @@ mod tests {
             poll_fn(|context| timer.as_mut().poll(context)).await;
             let _ = done.send(Handle::current().id());
         }));
-        let ran = timeout(PATIENCE, told).await.expect("the driver's timer should fire").unwrap();
+        let ran = timeout(WAIT_TIMEOUT, told).await.expect("the driver's timer should fire").unwrap();
         assert_eq!(ran, there);
         assert_ne!(ran, Handle::current().id());
         end.send(()).unwrap();
@@ -271,6 +271,6 @@ mod tests {
         }));
         tokio::time::sleep(Duration::from_millis(5)).await;
         tell.send(()).unwrap();
-        timeout(PATIENCE, ended).await.expect("the wake arrives").unwrap();
+        timeout(WAIT_TIMEOUT, ended).await.expect("the wake arrives").unwrap();
     }
 }

@@ -66,7 +66,7 @@ mod tests {
     use super::*;
 
     /// Not a timing assertion. It only bounds the wait if the test fails.
-    const PATIENCE: Duration = Duration::from_secs(20);
+    const WAIT_TIMEOUT: Duration = Duration::from_secs(20);
 
     #[test]
     fn packets_flow_while_all_actor_threads_are_blocked() {
@@ -78,12 +78,12 @@ mod tests {
                     let (end, ended) = mpsc::channel::<()>();
                     tokio::spawn(async move {
                         begin.send(end).unwrap();
-                        ended.recv_timeout(PATIENCE).is_ok()
+                        ended.recv_timeout(WAIT_TIMEOUT).is_ok()
                     })
                 })
                 .collect();
             let packets = carriage.spawn(async move {
-                let all = (0..ACTORS_THREADS).map(|_| begun.recv_timeout(PATIENCE));
+                let all = (0..ACTORS_THREADS).map(|_| begun.recv_timeout(WAIT_TIMEOUT));
                 for end in all.collect::<Result<Vec<_>, _>>().expect("every thread is in a turn") {
                     end.send(()).unwrap();
                 }

@@ -41,7 +41,7 @@ use super::sum::{Sum, handles};
 pub(crate) const WORKERS: usize = 2;
 
 /// The longest that a loaded node may take to serve a page before the benchmark aborts.
-const PATIENCE: Duration = Duration::from_mins(1);
+const WAIT_TIMEOUT: Duration = Duration::from_mins(1);
 
 /// A node with its console.
 pub(crate) struct Node {
@@ -111,7 +111,7 @@ impl Node {
     fn connect(&self, address: &str, accept: &str) -> TcpStream {
         let console = self.listening.address;
         let mut stream = TcpStream::connect(console).expect("failed to connect to the console");
-        stream.set_read_timeout(Some(PATIENCE)).expect("failed to set the socket timeout");
+        stream.set_read_timeout(Some(WAIT_TIMEOUT)).expect("failed to set the socket timeout");
         write!(stream, "GET {address} HTTP/1.1\r\nHost: {console}\r\n{accept}Connection: close\r\n\r\n")
             .expect("failed to send the request to the console");
         stream

@@ -13,7 +13,7 @@ use postroad_test_support::{
         cost::own_bytes,
         report::{Report, Table},
     },
-    hosts::PATIENCE,
+    hosts::WAIT_TIMEOUT,
 };
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use serde_json::{Map, json};
@@ -49,7 +49,7 @@ impl<T: Read + Write> Connection for T {}
 /// A connection that has had one request.
 fn connect(tool: &Tool, tls: Option<&Arc<ClientConfig>>, request: &[u8]) -> io::Result<Box<dyn Connection>> {
     let tcp = TcpStream::connect(("127.0.0.1", if tls.is_some() { tool.ports.tls } else { tool.ports.plain }))?;
-    tcp.set_read_timeout(Some(PATIENCE))?;
+    tcp.set_read_timeout(Some(WAIT_TIMEOUT))?;
     tcp.set_nodelay(true)?;
     let mut connection: Box<dyn Connection> = match tls {
         None => Box::new(tcp),

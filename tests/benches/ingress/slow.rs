@@ -15,7 +15,7 @@ use postroad_test_support::{
         figures::median,
         report::{Report, Table},
     },
-    hosts::PATIENCE,
+    hosts::WAIT_TIMEOUT,
 };
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use serde_json::json;
@@ -40,7 +40,7 @@ const DOWNLOADS: usize = 9;
 
 fn request(tool: &Tool) -> io::Result<TcpStream> {
     let mut tcp = TcpStream::connect(("127.0.0.1", tool.ports.plain))?;
-    tcp.set_read_timeout(Some(PATIENCE))?;
+    tcp.set_read_timeout(Some(WAIT_TIMEOUT))?;
     tcp.write_all(format!("GET {}/large HTTP/1.1\r\nHost: localhost\r\n\r\n", tool.path).as_bytes())?;
     Ok(tcp)
 }

@@ -13,7 +13,7 @@ use std::{
 
 use data_encoding::BASE64;
 use postroad_test_support::{
-    hosts::{Hosts, PATIENCE},
+    hosts::{Hosts, WAIT_TIMEOUT},
     ports::free_port,
     process::{Process, program},
 };
@@ -82,7 +82,7 @@ fn start(hosts: &Hosts, name: &str, command: &mut Command, config: &str, port: u
     let file = hosts.path(&format!("{name}.conf"));
     write(&file, config, 0o644)?;
     let mut process = Process::start(name, command.arg(file), &hosts.path(&format!("{name}.log")))?;
-    process.listens(([127, 0, 0, 1], port).into(), PATIENCE)?;
+    process.listens(([127, 0, 0, 1], port).into(), WAIT_TIMEOUT)?;
     Ok(process)
 }
 
@@ -180,7 +180,7 @@ impl ComparedSite {
     }
 
     fn wait_for_answers(&self) -> Result<(), String> {
-        let until = Instant::now() + PATIENCE;
+        let until = Instant::now() + WAIT_TIMEOUT;
         while let Some(tool) = self.tools.iter().find(|tool| !answers(tool.ports.plain, tool.path)) {
             if Instant::now() > until {
                 return Err(format!("{} is not responding: {}", tool.name, self.hosts.log(EDGE)));

@@ -37,7 +37,7 @@ const COPY_INTERVAL_SECONDS: u32 = 10;
 const SETTINGS: &str = "--copy-every 3600 --max-pause 10 --prove-after 1";
 
 /// Far longer than the largest copy takes.
-const PATIENCE: Duration = Duration::from_mins(10);
+const WAIT_TIMEOUT: Duration = Duration::from_mins(10);
 
 pub(crate) fn run(is_named: impl Fn(&str) -> bool) {
     programs::find(&["rsync", "ssh", "sshd", "pgbench"]).expect("the data benchmark needs these programs");
@@ -111,7 +111,7 @@ impl Pair {
             if now["copy"]["counter"].as_u64() > before {
                 return now["copy"].take();
             }
-            assert!(began.elapsed() < PATIENCE, "timed out waiting for a copy: {now}\n{}", self.fleet.env.logs());
+            assert!(began.elapsed() < WAIT_TIMEOUT, "timed out waiting for a copy: {now}\n{}", self.fleet.env.logs());
             sleep(Duration::from_millis(200));
         }
     }

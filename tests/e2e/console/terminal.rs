@@ -10,7 +10,7 @@ use std::{
 use postroad_test_support::{
     demo::DemoFleet,
     paths,
-    wait::{PATIENCE, eventually},
+    wait::{WAIT_TIMEOUT, eventually},
 };
 
 /// A terminal in tmux. It is closed when this is dropped.
@@ -48,7 +48,7 @@ impl Pane {
     /// apart.
     pub(super) fn until(&self, what: &str, is: impl Fn(&str) -> bool) {
         let mut last = String::new();
-        let until = Instant::now() + PATIENCE;
+        let until = Instant::now() + WAIT_TIMEOUT;
         while !is(&last) {
             assert!(Instant::now() < until, "timed out waiting for the terminal to show {what:?}:\n{last}");
             thread::sleep(Duration::from_millis(100));

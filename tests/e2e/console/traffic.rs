@@ -8,7 +8,7 @@ use postroad_test_support::{
     demo::DemoFleet,
     mysql_node::{CUSTOM, MysqlNode},
     ports,
-    wait::{PATIENCE, eventually},
+    wait::{WAIT_TIMEOUT, eventually},
 };
 use rustix::process::{Signal, kill_process};
 use serde_json::{Value, json};
@@ -78,7 +78,7 @@ impl Traffic {
     /// A target only counts as failing for a limited time after a failed connection.
     fn fail_again(&self) {
         if let Ok(mut stream) = TcpStream::connect(&self.broken) {
-            stream.set_read_timeout(Some(PATIENCE)).unwrap();
+            stream.set_read_timeout(Some(WAIT_TIMEOUT)).unwrap();
             let _ = stream.read(&mut [0]);
         }
     }

@@ -11,7 +11,7 @@ use postroad_test_support::{
     demo::DemoFleet,
     ports,
     skip::note,
-    wait::{PATIENCE, eventually},
+    wait::{WAIT_TIMEOUT, eventually},
 };
 use serde_json::Value;
 
@@ -35,7 +35,7 @@ fn pile_up(fleet: &DemoFleet) {
 fn rebalance_pile(fleet: &DemoFleet) -> bool {
     let began = Instant::now();
     // The leader's reports are a few seconds old.
-    while began.elapsed() < PATIENCE / 4 {
+    while began.elapsed() < WAIT_TIMEOUT / 4 {
         let plan = fleet.run("control-2", &["relay", "rebalance", "--dry-run"]);
         let planned = plan["data"]["moves"].as_array().unwrap_or_else(|| panic!("{plan}"));
         assert!(plan["data"]["dry_run"] == true && planned.iter().all(|next| next["done"] == false), "{plan}");
@@ -91,7 +91,7 @@ pub(super) fn rebalanced(fleet: &DemoFleet) {
     }
     let mut echo = |text: &[u8]| {
         for flow in &mut flows {
-            flow.set_read_timeout(Some(PATIENCE)).unwrap();
+            flow.set_read_timeout(Some(WAIT_TIMEOUT)).unwrap();
             flow.write_all(text).unwrap();
             let mut back = vec![0; text.len()];
             flow.read_exact(&mut back).unwrap();

@@ -10,7 +10,7 @@ use std::{
 use clap::CommandFactory as _;
 use postroad::{api, cli::Cli, console::html::PAGES};
 use postroad_test_support::tour::{
-    Outcome, PATIENCE, Tour,
+    Outcome, Tour, WAIT_TIMEOUT,
     http::{self, Exchange},
     script::{self, Step},
 };
@@ -150,7 +150,7 @@ fn addresses(tour: &Tour, found: &mut Lines) {
         let [port, method, path] = name.split(' ').collect::<Vec<_>>()[..] else { panic!("{name}") };
         let address = tour.fill(&format!("{{{port}}}"));
         let Ok(tcp) = TcpStream::connect(&address) else { continue };
-        tcp.set_read_timeout(Some(PATIENCE)).unwrap();
+        tcp.set_read_timeout(Some(WAIT_TIMEOUT)).unwrap();
         let response = http::ask(tcp, &address, method, &tour.fill(path), "").unwrap();
         if !matches!(response.word(1), "400" | "404" | "405") {
             found.add(
@@ -243,7 +243,7 @@ fn observe(optional: &Optional) -> (LinesByFile, LinesByFile) {
     if is_own {
         show_failing_relay(&mut tour, &mut found);
     }
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + WAIT_TIMEOUT;
     for rounds in 1.. {
         let is_waiting = is_own && is_incomplete(&found, &steady) && Instant::now() < deadline;
         if !is_waiting && (rounds >= STEADY_ROUNDS || !has_new_lines(&steady, optional)) {

@@ -39,18 +39,18 @@ use tempfile::TempDir;
 use tokio::runtime::Runtime;
 
 /// The timeout for a wait that would otherwise never finish.
-const PATIENCE: Duration = Duration::from_secs(30);
+const WAIT_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// A freeze duration that no test waits out, and a duration that some tests do.
 const LONG: Duration = Duration::from_mins(10);
 const SHORT: Duration = Duration::from_secs(2);
 
-const NO_LEASE: Deadline = Deadline { until: MonotonicTime::NEVER, grace: PATIENCE, kill: SHORT };
+const NO_LEASE: Deadline = Deadline { until: MonotonicTime::NEVER, grace: WAIT_TIMEOUT, kill: SHORT };
 
 fn wait_until(what: &str, done: impl Fn() -> bool) {
     let begun = Instant::now();
     while !done() {
-        assert!(begun.elapsed() < PATIENCE, "timed out waiting until {what}");
+        assert!(begun.elapsed() < WAIT_TIMEOUT, "timed out waiting until {what}");
         sleep(Duration::from_millis(5));
     }
 }

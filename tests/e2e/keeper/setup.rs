@@ -16,7 +16,7 @@ use postroad_test_support::paths;
 use rustix::process::geteuid;
 use tempfile::TempDir;
 
-use super::{Host, PATIENCE, STUBBORN, STUBBORN_PROCESSES, kill, kinds, ms, processes, wait_until, within};
+use super::{Host, STUBBORN, STUBBORN_PROCESSES, WAIT_TIMEOUT, kill, kinds, ms, processes, wait_until, within};
 
 /// Returns settings with a non-root user: `nobody` if the test runs as root, and otherwise the current user.
 fn ordinary() -> ProcessSettings {
@@ -27,7 +27,7 @@ fn ordinary() -> ProcessSettings {
 fn spec(host: &Host, kind: ContainmentKind, settings: ProcessSettings, script: &str) -> ReplicaSpec {
     ReplicaSpec {
         setup: ProcessSetup { settings, ..ProcessSetup::default() },
-        ..host.spec(kind, within(PATIENCE), script)
+        ..host.spec(kind, within(WAIT_TIMEOUT), script)
     }
 }
 
@@ -83,10 +83,10 @@ async fn replica_and_checks_run_with_configured_user_directory_and_variables() {
         assert_eq!(host.output(), format!("{warning}\n{expected}\n"));
 
         fs::remove_file(file).unwrap();
-        assert_eq!(check(&replica, &format!("test \"$({state})\" = '{expected}'"), PATIENCE).await, Ok(()));
+        assert_eq!(check(&replica, &format!("test \"$({state})\" = '{expected}'"), WAIT_TIMEOUT).await, Ok(()));
         if geteuid().is_root() {
             let groups = format!("test \"$(id -G)\" = '{}'", outside("id -G nobody").trim());
-            assert_eq!(check(&replica, &groups, PATIENCE).await, Ok(()));
+            assert_eq!(check(&replica, &groups, WAIT_TIMEOUT).await, Ok(()));
         }
         end(&host, &replica).await;
     }
@@ -157,10 +157,10 @@ async fn the_program_gets_the_reload_signal_and_all_processes_get_the_stop_signa
         let settings = ProcessSettings { stop_signal: Some(ProcessSignal::Usr1), ..ordinary() };
         let replica = host.replicas.start(&spec(&host, kind, settings, &script)).await.unwrap();
         wait_until("the replica is running", || host.output().contains("started")).await;
-        assert_eq!(check(&replica, "grep '^SigIgn.*0000$' /proc/self/status", PATIENCE).await, Ok(()));
+        assert_eq!(check(&replica, "grep '^SigIgn.*0000$' /proc/self/status", WAIT_TIMEOUT).await, Ok(()));
         assert_eq!(replica.reload(ProcessSignal::Hup).await, Ok(()));
         wait_until("the program reloads", || host.output().contains("reloads")).await;
-        for order in [Order::StopTimeout(PATIENCE), Order::Stop] {
+        for order in [Order::StopTimeout(WAIT_TIMEOUT), Order::Stop] {
             replica.order(order).unwrap();
         }
         assert_eq!(replica.ended().await, ReplicaEnd::Stopped);
@@ -179,15 +179,15 @@ async fn check_times_out_reports_failure_reason_and_leaves_no_processes() {
         let replica = host.replicas.find().await.unwrap().remove(0);
         let late = Err("the command did not finish within 0.3 s");
         for (script, timeout, expected) in [
-            ("(setsid sleep 600 &); true", PATIENCE, Ok(())),
-            ("seq 100000; echo refused >&2; exit 3", PATIENCE, Err("the command exited with status 3: refused")),
+            ("(setsid sleep 600 &); true", WAIT_TIMEOUT, Ok(())),
+            ("seq 100000; echo refused >&2; exit 3", WAIT_TIMEOUT, Err("the command exited with status 3: refused")),
             ("trap '' TERM; (setsid sleep 600 &); sleep 600", ms(300), late),
             ("yes ''", ms(300), late),
         ] {
             assert_eq!(check(&replica, script, timeout).await, expected.map_err(str::to_owned), "{script}");
             assert!(host.running().len() <= 1, "extra processes are left after {script}");
         }
-        let missing = replica.check(vec!["/no/such".to_owned()], PATIENCE).await.unwrap_err();
+        let missing = replica.check(vec!["/no/such".to_owned()], WAIT_TIMEOUT).await.unwrap_err();
         assert!(missing.starts_with("could not run /no/such: No such file"), "{missing}");
         assert_eq!(host.output(), "");
 
@@ -196,7 +196,7 @@ async fn check_times_out_reports_failure_reason_and_leaves_no_processes() {
             wait_until("the check runs", || host.running().len() > 1).await;
             end(&host, &replica).await;
         };
-        let (checked, ()) = tokio::join!(check(&replica, "sleep 600", PATIENCE), stop);
+        let (checked, ()) = tokio::join!(check(&replica, "sleep 600", WAIT_TIMEOUT), stop);
         assert!(checked.is_err());
     }
 }
@@ -219,7 +219,7 @@ async fn secrets_reach_the_replica_and_nothing_else() {
         let directory = output.trim().strip_prefix(&format!("{} 500 400 ramfs ", value.len())).expect(&output);
         assert_eq!(fs::read_dir(directory).unwrap().count(), 0, "the files are visible on the host");
 
-        let failure = check(&replica, "echo \"bad key $KEY\"; false", PATIENCE).await.unwrap_err();
+        let failure = check(&replica, "echo \"bad key $KEY\"; false", WAIT_TIMEOUT).await.unwrap_err();
         assert!(failure.ends_with("contains a secret"), "{failure}");
         let has_value = |path: &Path| String::from_utf8_lossy(&fs::read(path).unwrap_or_default()).contains(&value);
         assert_eq!(processes(|process| has_value(&process.join("cmdline"))), [0; 0]);

@@ -8,7 +8,7 @@ use std::{
     time::Duration,
 };
 
-use postroad_test_support::hosts::PATIENCE;
+use postroad_test_support::hosts::WAIT_TIMEOUT;
 use socket2::SockRef;
 
 use super::{NamedPath, ReadResult, compare_paths, connect, content, read};
@@ -110,7 +110,7 @@ fn count_arrivals((_, address, accept): NamedPath<'_>) -> usize {
     }
     let mut count = 0;
     for tcp in std::iter::from_fn(accept).take(BURST) {
-        tcp.set_read_timeout(Some(PATIENCE)).unwrap();
+        tcp.set_read_timeout(Some(WAIT_TIMEOUT)).unwrap();
         count += usize::from(read(&tcp, usize::MAX, || ()) == RESET);
     }
     count

@@ -13,7 +13,7 @@ use postroad::{
     system::certificate::{CertificateFiles, ServerCertificate},
 };
 use postroad_cluster::media::{placement::RelayState, table::RelaySpec};
-use postroad_test_support::hosts::PATIENCE;
+use postroad_test_support::hosts::WAIT_TIMEOUT;
 use rustix::process::Signal;
 use tokio::{sync::mpsc, time::timeout};
 
@@ -94,7 +94,7 @@ fn with_env(test: impl AsyncFnOnce(&mut ScriptedEnv)) {
         let client = connect(&site).await.unwrap();
         let _control = client.accept_uni().await.unwrap();
         let mut env = ScriptedEnv { balancer, site, relays, client };
-        timeout(PATIENCE, test(&mut env)).await.expect("the test timed out");
+        timeout(WAIT_TIMEOUT, test(&mut env)).await.expect("the test timed out");
     });
 }
 
@@ -291,7 +291,7 @@ fn a_move_keeps_updates_and_lets_the_old_relay_finish_its_group() {
 fn limits_moves_when_relay_repeatedly_sends_goaway() {
     with_env(async |env| {
         let (_viewer, mut asked) = env.subscribe().await;
-        let go_away = GoAway { url: b"moqt://elsewhere.example".to_vec(), timeout: PATIENCE }.message(DRAFT, 0);
+        let go_away = GoAway { url: b"moqt://elsewhere.example".to_vec(), timeout: WAIT_TIMEOUT }.message(DRAFT, 0);
         for _ in 0..6 {
             asked.session.send_control(&go_away).await.unwrap();
             let next = env.asked(0).await.accept(7).await;
@@ -466,5 +466,5 @@ fn reload_sends_goaway_and_new_worker_serves_client() {
         asked.session.connection.closed().await;
         reloading.end().done();
     };
-    runtime.block_on(async { timeout(PATIENCE, test).await.expect("the test timed out") });
+    runtime.block_on(async { timeout(WAIT_TIMEOUT, test).await.expect("the test timed out") });
 }

@@ -15,7 +15,7 @@ use std::{
 use data_encoding::{BASE64, HEXLOWER};
 use postroad_cluster::media::view::BalancerReport;
 use postroad_test_support::{
-    hosts::{Hosts, PATIENCE},
+    hosts::{Hosts, WAIT_TIMEOUT},
     ports::free_port,
 };
 use rustix::process::{Pid, Signal, kill_process};
@@ -78,7 +78,7 @@ impl Process {
 
     #[track_caller]
     fn wait_until(&self, what: &str, holds: impl Fn() -> bool) {
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + WAIT_TIMEOUT;
         while !holds() {
             assert!(Instant::now() < deadline, "{} did not print {what}", self.name);
             thread::sleep(Duration::from_millis(20));

@@ -9,7 +9,7 @@ use postroad_test_support::{
     console::{operator::Caller, request},
     ports::free_address,
     process::Process,
-    wait::{PATIENCE, eventually},
+    wait::{WAIT_TIMEOUT, eventually},
 };
 use serde_json::Value;
 
@@ -23,7 +23,7 @@ fn start(laptop: &Laptop, line: &str) -> Process {
 pub(super) fn the_browser_is_redirected_once(laptop: &Laptop) {
     let mut console = start(laptop, "console --web");
     let printed = |text: &str| text.split_whitespace().find(|word| word.contains("/#key=")).map(str::to_owned);
-    let operator_url = console.await_output(PATIENCE, printed).unwrap();
+    let operator_url = console.await_output(WAIT_TIMEOUT, printed).unwrap();
     eventually("the browser is opened", || laptop.path("opened").exists());
     let opened = fs::read_to_string(laptop.path("opened")).unwrap();
     let address = opened.trim().trim_start_matches("http://");
@@ -37,7 +37,7 @@ pub(super) fn the_browser_is_redirected_once(laptop: &Laptop) {
 pub(super) fn its_key_operates_as_the_user(laptop: &Laptop) {
     let mut console = start(laptop, "--json console --web");
     let printed = |text: &str| text.lines().find_map(|line| serde_json::from_str::<Value>(line).ok());
-    let response = console.await_output(PATIENCE, printed).unwrap();
+    let response = console.await_output(WAIT_TIMEOUT, printed).unwrap();
     let address = |field: &str| response["data"][field].as_str().unwrap_or_else(|| panic!("{response}"));
     let kim = Caller::at(address("operator_url"));
     let reader = kim.with_key("");
@@ -77,7 +77,7 @@ pub(super) fn a_context_on_this_machine_operates(laptop: &Laptop) {
     laptop.cli("context add here localhost").done();
     let mut console = start(laptop, "--json --context here console --web");
     let printed = |text: &str| text.lines().find_map(|line| serde_json::from_str::<Value>(line).ok());
-    let response = console.await_output(PATIENCE, printed).unwrap();
+    let response = console.await_output(WAIT_TIMEOUT, printed).unwrap();
     let kim = Caller::at(response["data"]["operator_url"].as_str().unwrap_or_else(|| panic!("{response}")));
     kim.submit("/do/link/remove?of=db", "").done();
     laptop.cli("link show db").failed(3, "LINK_UNKNOWN");

@@ -9,7 +9,7 @@ use std::{
 };
 
 use postroad_test_support::{
-    hosts::{Hosts, PATIENCE},
+    hosts::{Hosts, WAIT_TIMEOUT},
     ports::free_address,
     wait::eventually,
 };
@@ -49,9 +49,9 @@ fn sighup_replaces_the_worker_only_for_keys_that_need_it() {
         }
     };
 
-    reload("[log]\nlevel = \"loud\"\n", "configuration reload failed", PATIENCE);
+    reload("[log]\nlevel = \"loud\"\n", "configuration reload failed", WAIT_TIMEOUT);
     // This line is logged at the info level.
-    reload("", "configuration reloaded", PATIENCE);
+    reload("", "configuration reloaded", WAIT_TIMEOUT);
     assert!(!hosts.log(0).contains("new worker") && !hosts.log(0).contains("node started"), "{}", hosts.log(0));
     renew();
     // Without the signal, the node would only check 30 s after the last reload.
@@ -60,7 +60,7 @@ fn sighup_replaces_the_worker_only_for_keys_that_need_it() {
 
     let balancer = balancer.replace(&admin.to_string(), &moved.to_string());
     fs::write(&orders, format!("{balancer}password = \"hidden\"\n")).unwrap();
-    reload("[domain]\nzone = \"south\"\n", "reload complete", PATIENCE);
+    reload("[domain]\nzone = \"south\"\n", "reload complete", WAIT_TIMEOUT);
     let keys = "require a new worker: domain.zone, monitor.password of orders, proxy.admin of orders";
     assert!(hosts.log(0).contains(keys), "{}", hosts.log(0));
     assert_ne!(hosts.worker(0), first);

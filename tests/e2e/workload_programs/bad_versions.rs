@@ -7,7 +7,7 @@ use std::{
 };
 
 use postroad_test_support::{
-    hosts::{Hosts, PATIENCE},
+    hosts::{Hosts, WAIT_TIMEOUT},
     programs,
     wait::eventually,
     workloads::{NAMES, cluster_on, join_relays, node_of},
@@ -72,7 +72,7 @@ impl ThreeHosts {
     fn count(&self, requests: usize, status: u16) -> usize {
         let get = move || {
             let mut tcp = TcpStream::connect("127.0.0.1:8000").unwrap();
-            tcp.set_read_timeout(Some(PATIENCE)).unwrap();
+            tcp.set_read_timeout(Some(WAIT_TIMEOUT)).unwrap();
             tcp.write_all(b"GET / HTTP/1.1\r\nHost: example.org\r\nConnection: close\r\n\r\n").unwrap();
             let mut response = String::new();
             tcp.read_to_string(&mut response).unwrap();

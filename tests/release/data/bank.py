@@ -29,7 +29,7 @@ import redis
 ACCOUNTS = 20_000
 TRANSFERS = 10
 POSTGRES = "/usr/lib/postgresql/15/bin"
-PATIENCE = 120
+WAIT_TIMEOUT = 120
 
 
 def apply(balances, number):
@@ -241,7 +241,7 @@ def connect(name, host, server=None):
             return STORES[name](host)
         except (psycopg2.OperationalError, pymysql.OperationalError, redis.ConnectionError):
             assert server is None or server.poll() is None, "it does not start"
-            assert time.monotonic() < began + PATIENCE, "it does not answer"
+            assert time.monotonic() < began + WAIT_TIMEOUT, "it does not answer"
             time.sleep(0.05)
 
 

@@ -16,7 +16,7 @@ use postroad_test_support::{
         image::Image,
         node_name,
     },
-    hosts::{CommandOutput, PATIENCE},
+    hosts::{CommandOutput, WAIT_TIMEOUT},
     programs,
     skip::skip,
 };
@@ -173,7 +173,11 @@ impl Bank {
             if !status["data"].is_null() && holds(&status["data"]) {
                 return status["data"].take();
             }
-            assert!(began.elapsed() < 4 * PATIENCE, "timed out waiting until {what}: {status:#}\n{}", self.env.logs());
+            assert!(
+                began.elapsed() < 4 * WAIT_TIMEOUT,
+                "timed out waiting until {what}: {status:#}\n{}",
+                self.env.logs()
+            );
             sleep(Duration::from_millis(250));
         }
     }
@@ -227,7 +231,7 @@ impl Bank {
         let began = Instant::now();
         while self.log().iter().skip(before).filter(|line| line.is_u64()).count() < 5 {
             assert!(
-                began.elapsed() < 4 * PATIENCE,
+                began.elapsed() < 4 * WAIT_TIMEOUT,
                 "timed out waiting for writes: {:#}\n{}",
                 self.status(),
                 self.env.logs()

@@ -7,7 +7,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use postroad_test_support::{engines::node_name, hosts::PATIENCE};
+use postroad_test_support::{engines::node_name, hosts::WAIT_TIMEOUT};
 
 use super::{
     bank::{Bank, FIRST, JOURNAL, SECOND, STORES, generation},
@@ -78,7 +78,7 @@ fn await_steps(bank: &Bank, (owner, standby): (usize, usize), steps: &[Step], be
     for step in steps {
         while !holds(*step) {
             assert!(
-                began.elapsed() < 4 * PATIENCE,
+                began.elapsed() < 4 * WAIT_TIMEOUT,
                 "timed out waiting for {step:?}: {:#}\n{}",
                 bank.status(),
                 bank.env.logs()

@@ -14,7 +14,7 @@ use postroad_test_support::{
         EngineEnv,
         engine::{Product, Setup},
     },
-    hosts::PATIENCE,
+    hosts::WAIT_TIMEOUT,
     programs,
 };
 
@@ -120,7 +120,7 @@ impl Owner {
         let begun = begin();
         let began = Instant::now();
         while !is_reached() {
-            assert!(began.elapsed() < 2 * PATIENCE, "timed out waiting for {step:?}\n{}", self.env.logs());
+            assert!(began.elapsed() < 2 * WAIT_TIMEOUT, "timed out waiting for {step:?}\n{}", self.env.logs());
             sleep(Duration::from_millis(1));
         }
         begun

@@ -26,7 +26,7 @@ use postroad_test_support::{
         engine::{Cgroups, Product, Setup},
         image::Image,
     },
-    hosts::PATIENCE,
+    hosts::WAIT_TIMEOUT,
 };
 use rustix::process::{Pid, Signal, WaitOptions, kill_process, waitpid};
 
@@ -91,7 +91,7 @@ fn a_stop_closes_the_gate_and_then_signals_and_kills(env: &EngineEnv) {
     env.eventually("the cooperative container has set its trap", || !node.shared("ready").is_empty());
 
     node.engine.hang();
-    keeper.order(Order::StopTimeout(PATIENCE * 10));
+    keeper.order(Order::StopTimeout(WAIT_TIMEOUT * 10));
     keeper.order(Order::Stop);
     env.eventually("the cooperative container has exited", || !is_alive(graceful.pid));
     assert_eq!((node.shared("last").as_str(), is_open(), is_alive(stubborn.pid)), ("sesame", false, true));

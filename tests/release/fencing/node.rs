@@ -22,7 +22,7 @@ use postroad_cluster::workload::{
     record::Limits,
 };
 use postroad_core::time::MonotonicTime;
-use postroad_test_support::{engines::engine::Engine, hosts::PATIENCE, paths};
+use postroad_test_support::{engines::engine::Engine, hosts::WAIT_TIMEOUT, paths};
 use rustix::{
     process::Pid,
     thread::{LinkNameSpaceType, UnshareFlags, move_into_link_name_space},
@@ -47,7 +47,7 @@ pub(super) struct Node<'a> {
 pub(super) fn replica(subject: FenceSubject) -> FenceStart {
     static EPOCHS: AtomicU64 = AtomicU64::new(1);
     let epoch = Epoch(EPOCHS.fetch_add(1, Ordering::Relaxed));
-    let deadline = Deadline { until: MonotonicTime::NEVER, grace: PATIENCE, kill: Duration::from_secs(1) };
+    let deadline = Deadline { until: MonotonicTime::NEVER, grace: WAIT_TIMEOUT, kill: Duration::from_secs(1) };
     FenceStart { replica: ReplicaId { workload: WORKLOAD.parse().unwrap(), epoch }, deadline, is_tied: true, subject }
 }
 
@@ -99,7 +99,7 @@ impl<'a> Node<'a> {
     /// Runs the work on the host.
     #[track_caller]
     pub(super) fn wait<T: Send + 'static>(&self, work: impl Future<Output = T> + Send + 'static) -> T {
-        let task = self.runtime.spawn(async { tokio::time::timeout(PATIENCE, work).await });
+        let task = self.runtime.spawn(async { tokio::time::timeout(WAIT_TIMEOUT, work).await });
         self.runtime.block_on(task).unwrap().expect("the fence should respond")
     }
 

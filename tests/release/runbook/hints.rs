@@ -5,7 +5,7 @@ use std::fs;
 use postroad_test_support::{
     advised,
     clients::{Flow, echo_server},
-    hosts::{Hosts, PATIENCE},
+    hosts::{Hosts, WAIT_TIMEOUT},
     ports::free_address,
 };
 use rustix::process::Signal;
@@ -53,7 +53,7 @@ fn reenrol(hosts: &mut Hosts, host: usize, line: &str) {
 /// New voters wait out the longest promise of the old voters, which exceeds the usual test timeout.
 fn await_replica(hosts: &Hosts) {
     let runs = || hosts.cli(0, "workload show api").json["data"]["status"]["state"] == "running";
-    for _ in 0..3 * PATIENCE.as_secs() {
+    for _ in 0..3 * WAIT_TIMEOUT.as_secs() {
         if runs() {
             return;
         }

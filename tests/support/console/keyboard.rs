@@ -19,7 +19,7 @@ pub const WIDE: Mode = Mode { dark: false, width: 1_400, height: 900 };
 pub const PHONE: Mode = Mode { dark: false, width: 390, height: 844 };
 
 /// An operation may wait until a revision is proven, which takes a minute by default.
-const PATIENCE: Duration = Duration::from_mins(3);
+const WAIT_TIMEOUT: Duration = Duration::from_mins(3);
 
 /// Exceeds the number of links and inputs on any page in the tests.
 const TABS_MAX: usize = 300;
@@ -48,7 +48,7 @@ impl Operator {
     /// Waits until an expression is true in the page.
     #[track_caller]
     pub fn until(&mut self, expression: &str) {
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + WAIT_TIMEOUT;
         while self.browser.run(&format!("return Boolean({expression})")) != true {
             assert!(Instant::now() < deadline, "timed out waiting for {expression}\n{}", self.page_text());
             sleep(Duration::from_millis(100));

@@ -7,7 +7,7 @@ use std::{
 
 use serde_json::Value;
 
-use crate::{hosts::Hosts, wait::PATIENCE};
+use crate::{hosts::Hosts, wait::WAIT_TIMEOUT};
 
 /// The user who opens the console in tests.
 pub const USER: &str = "ann";
@@ -92,7 +92,7 @@ impl Caller {
             lines.push(format!("Authorization: Bearer {}", self.key));
         }
         let mut stream = TcpStream::connect(host).unwrap();
-        stream.set_read_timeout(Some(PATIENCE)).unwrap();
+        stream.set_read_timeout(Some(WAIT_TIMEOUT)).unwrap();
         stream.write_all(format!("{}\r\n\r\n{form}", lines.join("\r\n")).as_bytes()).unwrap();
         let mut body = BufReader::new(stream);
         let mut head = String::new();

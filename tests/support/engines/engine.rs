@@ -22,7 +22,7 @@ use serde_json::Value;
 
 use super::{
     super::{
-        hosts::{Hosts, PATIENCE},
+        hosts::{Hosts, WAIT_TIMEOUT},
         networks::Networks,
         skip::skip,
     },
@@ -193,7 +193,7 @@ impl Engine {
     /// Runs a shell script on the host, in the directory of [`Self::path`]. Returns its standard output, or all of its
     /// output as an error if a command fails.
     pub fn try_run(&self, script: &str) -> Result<String, String> {
-        let limit = (2 * PATIENCE).as_secs().to_string();
+        let limit = (2 * WAIT_TIMEOUT).as_secs().to_string();
         let output = self.command("timeout").args([&limit, "bash", "-ec", script]).output().unwrap();
         let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).trim().to_owned();
         let printed = text(&output.stdout);
@@ -213,8 +213,8 @@ impl Engine {
     /// Sends a request to the engine without waiting for the response. A hung engine executes it later.
     pub fn send(&self, method: &str, path: &str, body: &[u8]) -> io::Result<Request> {
         let mut stream = UnixStream::connect(self.socket())?;
-        stream.set_read_timeout(Some(2 * PATIENCE))?;
-        stream.set_write_timeout(Some(2 * PATIENCE))?;
+        stream.set_read_timeout(Some(2 * WAIT_TIMEOUT))?;
+        stream.set_write_timeout(Some(2 * WAIT_TIMEOUT))?;
         // An HTTP/1.0 response is not chunked and ends when the connection closes.
         let headers = format!("Host: engine\r\nContent-Type: application/json\r\nContent-Length: {}", body.len());
         stream.write_all(&[format!("{method} {path} HTTP/1.0\r\n{headers}\r\n\r\n").as_bytes(), body].concat())?;
@@ -346,7 +346,7 @@ impl Engine {
     fn wait_for(&self, what: &str, is_ready: impl Fn() -> bool) {
         let began = Instant::now();
         while !is_ready() {
-            assert!(began.elapsed() < 2 * PATIENCE, "{what} of host {} did not start:\n{}", self.host, self.log());
+            assert!(began.elapsed() < 2 * WAIT_TIMEOUT, "{what} of host {} did not start:\n{}", self.host, self.log());
             sleep(Duration::from_millis(20));
         }
     }

@@ -6,7 +6,7 @@ use super::*;
 use crate::testing::{MemoryDisk, expect_ok};
 
 /// Not a timing assertion. It only bounds the wait if a test fails.
-const PATIENCE: Duration = Duration::from_secs(20);
+const WAIT_TIMEOUT: Duration = Duration::from_secs(20);
 
 fn put(key: u8, len: usize) -> Vec<KeyWrite> {
     vec![KeyWrite { table: Table::Promise, key: vec![key], value: Some(vec![key; len]) }]
@@ -40,7 +40,7 @@ fn reads_do_not_wait_for_a_stalled_sync_even_while_the_file_grows() {
         let (sender, receiver) = mpsc::channel();
         let reader = store.clone();
         let reading = thread::spawn(move || sender.send(reader.list(Table::Promise)));
-        let rows = receiver.recv_timeout(PATIENCE);
+        let rows = receiver.recv_timeout(WAIT_TIMEOUT);
         disk.block_syncs(false);
         assert_eq!(rows, Ok(Ok(vec![(vec![1], vec![1])])), "{len} bytes");
         reading.join().unwrap().unwrap();

@@ -231,7 +231,7 @@ mod tests {
     use super::*;
 
     /// Not a timing assertion. It only bounds the wait if a test fails.
-    const PATIENCE: Duration = Duration::from_mins(1);
+    const WAIT_TIMEOUT: Duration = Duration::from_mins(1);
 
     /// A destination that shows each write call to the test, and blocks until the test supplies the result.
     struct Sink {
@@ -268,7 +268,7 @@ mod tests {
         /// Completes the next write call, and returns its text.
         fn complete(&self, result: io::Result<()>) -> String {
             self.results.send(result).unwrap();
-            self.calls.recv_timeout(PATIENCE).unwrap()
+            self.calls.recv_timeout(WAIT_TIMEOUT).unwrap()
         }
     }
 
@@ -288,7 +288,7 @@ mod tests {
         log.output.add(b"e\n", true);
         log.results.send(Ok(())).unwrap();
         log.output.flush();
-        assert_eq!(log.calls.recv_timeout(PATIENCE).unwrap(), "e\n");
+        assert_eq!(log.calls.recv_timeout(WAIT_TIMEOUT).unwrap(), "e\n");
     }
 
     #[test]
@@ -307,7 +307,7 @@ mod tests {
     fn stalled_destination_blocks_no_caller_and_loses_access_log_lines_first() {
         let log = Log::new(PAUSE);
         log.output.add(b"first\n", false);
-        assert_eq!(log.calls.recv_timeout(PATIENCE).unwrap(), "first\n");
+        assert_eq!(log.calls.recv_timeout(WAIT_TIMEOUT).unwrap(), "first\n");
         let request = "x".repeat(1_023) + "\n";
         let fitting = ACCESS_LOG_BYTES_MAX / request.len();
         (0..fitting + 7).for_each(|_| log.output.add(request.as_bytes(), true));

@@ -8,7 +8,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use postroad_test_support::{hosts::PATIENCE, networks::Networks};
+use postroad_test_support::{hosts::WAIT_TIMEOUT, networks::Networks};
 
 /// A quarter of the longest wait that the goal allows, so that an outage of that length hits both methods.
 const ASK_EVERY: Duration = Duration::from_millis(50);
@@ -62,7 +62,7 @@ fn exchange(site: &str, method: &str) -> io::Result<String> {
     let body = if method == "POST" { "a note" } else { "" };
     let headers = format!("Host: {site}\r\nConnection: close\r\nContent-Length: {}", body.len());
     let mut stream = TcpStream::connect(("127.0.0.1", 80))?;
-    stream.set_read_timeout(Some(PATIENCE))?;
+    stream.set_read_timeout(Some(WAIT_TIMEOUT))?;
     stream.write_all(format!("{method} / HTTP/1.1\r\n{headers}\r\n\r\n{body}").as_bytes())?;
     let mut response = String::new();
     stream.read_to_string(&mut response)?;

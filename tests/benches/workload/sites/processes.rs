@@ -9,7 +9,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use postroad_test_support::hosts::PATIENCE;
+use postroad_test_support::hosts::WAIT_TIMEOUT;
 use rustix::{
     event::{PollFd, PollFlags, poll},
     process::{Pid, PidfdFlags, Signal, pidfd_open, pidfd_send_signal},
@@ -46,7 +46,7 @@ pub(super) fn end(handles: &[OwnedFd], signal: Signal) {
     for handle in handles {
         let _ = pidfd_send_signal(handle, signal);
     }
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + WAIT_TIMEOUT;
     for handle in handles {
         let left = deadline.saturating_duration_since(Instant::now());
         let _ = poll(&mut [PollFd::new(handle, PollFlags::IN)], left.try_into().ok().as_ref());
