@@ -378,9 +378,8 @@ impl ApiState {
         for control in self.control().connections().into_keys() {
             let get = |path| remote::call_from_node(self.control(), control, path);
             match compat::page("/api/console/overview", get).await {
-                Ok(response) => {
-                    if let Some(overview) = response.ok().and_then(|output| compat::tolerant::known(&output.data).ok())
-                    {
+                Ok(result) => {
+                    if let Some(overview) = result.ok().and_then(|output| compat::tolerant::known(&output.data).ok()) {
                         return Ok(overview);
                     }
                 }
