@@ -117,7 +117,7 @@ release_simulation() {
 # Repeats the container tests on the newest Docker. The `images` tests choose their own engines.
 release_engines() {
     local modules
-    mapfile -t modules < <(git grep -l EngineBed -- tests/release ':!tests/release/images*' | cut -d / -f 3 | sed 's/\.rs$//; s/$/::/' | sort -u)
+    mapfile -t modules < <(git grep -l EngineEnv -- tests/release ':!tests/release/images*' | cut -d / -f 3 | sed 's/\.rs$//; s/$/::/' | sort -u)
     step 'containers on the newest Docker, with the containerd image store'
     POSTROAD_IMAGE_STORE=containerd run_tests --test release -- "${modules[@]}"
     step 'containers that change hosts, with that store beside the classic one'
