@@ -18,7 +18,7 @@ use postroad_cluster::{
         notifier::Causes,
     },
     id::Role,
-    workload::{WorkloadAction, change::ReplicaOrder, record::WorkloadSpec, route},
+    workload::{WorkloadAction, change::ReplicaOrder, check_plan::CheckSpec, record::WorkloadSpec, route},
 };
 use postroad_simulations::{
     network::PathCondition,
@@ -50,8 +50,12 @@ impl Watched {
     }
 
     async fn add(&self, on: &[usize], consumer: usize, address: &str) {
+        self.add_with_check(on, consumer, address, None).await;
+    }
+
+    async fn add_with_check(&self, on: &[usize], consumer: usize, address: &str, check: Option<CheckSpec>) {
         let consumers = [(self.world.hosts[consumer].id.unwrap(), address.to_owned())].into();
-        let spec = WorkloadSpec { port: Some(PORT), consumers, ..spec(&self.world, on, "one") };
+        let spec = WorkloadSpec { port: Some(PORT), consumers, check, ..spec(&self.world, on, "one") };
         change(&self.world, WorkloadAction::Put { name: api(), spec: Box::new(spec), changed: None }).await;
     }
 
@@ -118,14 +122,14 @@ fn consumer_that_reaches_one_voter_is_reported_without_any_client() {
     });
 }
 
-// The program closes its port after it has started, so its replica still counts as running. Only failed connections
-// reveal the problem.
+// The program closes its port, but its health command keeps passing. Only failed connections reveal the problem.
 #[test]
 fn port_whose_connections_fail_is_reported_until_the_workload_is_stopped() {
     run(|| async {
         let fleet = Watched::new(9_902).await;
         let listener = answer(&fleet.world, AMS);
-        fleet.add(&[AMS, FRA], WEB, &port()).await;
+        let check = Some(CheckSpec { command: Some(vec!["/srv/check".to_owned()]), ..CheckSpec::default() });
+        fleet.add_with_check(&[AMS, FRA], WEB, &port(), check).await;
         fleet.start_clients();
         assert_eq!(severity_of(&fleet.watch(seconds(90)).await, "ADDRESS_FAILING"), None);
 
