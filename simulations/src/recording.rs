@@ -138,10 +138,10 @@ fn turns<B: Behavior>(decoded: Result<Recording<B>, WireError>) -> Result<Replay
         let failure = failed.and_then(|turn| Some((turn.number, turn.failure.as_ref()?)));
         match failure {
             Some((number, error)) => {
-                played.lines.push(format!("event {number} fails as it did in the recording: {error}"))
+                played.lines.push(format!("event {number} fails as it did in the recording: {error}"));
             }
             None => {
-                played.difference = Some("a turn fails in the replay, but did not fail in the recording".to_owned())
+                played.difference = Some("a turn fails in the replay, but did not fail in the recording".to_owned());
             }
         }
     }

@@ -411,7 +411,7 @@ impl World {
         match until {
             Some(until) if until <= self.now => self.chaos.last_voters = None,
             None if knows > voters.len() / 2 => {
-                self.chaos.last_voters = Some((voters, Some(self.now + PROMISE_EXPIRY)))
+                self.chaos.last_voters = Some((voters, Some(self.now + PROMISE_EXPIRY)));
             }
             _ => {}
         }
