@@ -16,6 +16,8 @@ EXCEPTIONS = Path("docs/reference/compatibility.md")
 
 # Third-party items that no parent module re-exports.
 EXPORTED_ELSEWHERE = {
+    "rustix::pid::Pid": "rustix::process::Pid",
+    "rustix::signal::Signal": "rustix::process::Signal",
     "rustls::crypto::signer::CertifiedKey": "rustls::sign::CertifiedKey",
     "tokio::runtime::task::join::JoinHandle": "tokio::task::JoinHandle",
     "tokio::sync::notify::Notified": "tokio::sync::futures::Notified",

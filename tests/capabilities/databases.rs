@@ -126,7 +126,7 @@ fn node_runs_balancer_from_the_cluster_list() {
     // Without a control node it continues, follows a failover, and restarts with the last snapshot.
     hosts.signal(0, Signal::KILL);
     {
-        let mut state = second.state.lock().unwrap();
+        let mut state = second.says.lock().unwrap();
         state.role = "PRIMARY".to_owned();
         state.epoch = 2;
     }

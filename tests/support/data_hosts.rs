@@ -18,12 +18,14 @@ use super::{
     workloads::NAMES,
 };
 
+pub use crate::deprecated::in_data_hosts::*;
+
 /// Where a workload keeps its data, on every host.
 pub const DATA: &str = "/srv/data";
 
 /// A running cluster. Host 0 is the control node, all are relays, and [`NAMES`] has their names.
 pub struct DataHosts {
-    pub env: EngineEnv,
+    pub bed: EngineEnv,
 }
 
 impl DataHosts {
@@ -35,24 +37,24 @@ impl DataHosts {
     /// Like [`Self::start`], with `count` hosts.
     pub fn start_with(count: usize) -> Option<Self> {
         let mut this = Self::without_nodes(count)?;
-        this.env.start_fleet();
+        this.bed.start_fleet();
         Some(this)
     }
 
-    /// Boots the hosts without starting nodes, so that a test can prepare them before it calls `env.start_fleet`.
+    /// Boots the hosts without starting nodes, so that a test can prepare them before it calls `bed.start_fleet`.
     pub fn without_nodes(count: usize) -> Option<Self> {
         let at_boot = Some("mkdir -p srv; mount --bind srv /srv");
         let setup = Setup { product: Product::None, at_boot, ..Setup::default() };
-        Some(Self { env: EngineEnv::with(&vec![setup; count])? })
+        Some(Self { bed: EngineEnv::with(&vec![setup; count])? })
     }
 
     pub fn hosts(&self) -> &Hosts {
-        &self.env.hosts
+        &self.bed.hosts
     }
 
     /// The path at which the test can access the host's [`DATA`], even while the host is off.
     pub fn data(&self, host: usize) -> PathBuf {
-        self.env.engine(host).path(DATA.trim_start_matches('/'))
+        self.bed.engine(host).path(DATA.trim_start_matches('/'))
     }
 
     /// Creates the host's [`DATA`] as a world-writable directory.
@@ -65,8 +67,8 @@ impl DataHosts {
 
     /// Installs a script on all hosts, and returns its path for `--run`.
     pub fn program(&self, name: &str, script: &str) -> String {
-        for host in 0..self.env.hosts.nodes.len() {
-            let path = self.env.engine(host).path("srv").join(name);
+        for host in 0..self.bed.hosts.nodes.len() {
+            let path = self.bed.engine(host).path("srv").join(name);
             fs::write(&path, script).unwrap();
             fs::set_permissions(path, Permissions::from_mode(0o755)).unwrap();
         }
@@ -75,13 +77,13 @@ impl DataHosts {
 
     /// Disconnects the host and immediately kills its node, keepers and replicas. Its files survive, synced or not.
     pub fn kill(&mut self, host: usize) {
-        self.env.power_off(host);
+        self.bed.power_off(host);
     }
 
     /// Boots a host that was killed, and starts its node.
     pub fn revive(&mut self, host: usize) {
-        self.env.power_on(host);
-        self.env.hosts.start(host);
+        self.bed.power_on(host);
+        self.bed.hosts.start(host);
     }
 
     /// Removes the host's [`DATA`] recursively. The node's own data directory is kept.

@@ -16,6 +16,8 @@ use tempfile::TempDir;
 
 use super::{debian, engines::engine::compose_tool, paths, programs, skip::skip};
 
+pub use crate::deprecated::in_datacenter::*;
+
 pub const LAPTOP: &str = "laptop";
 
 const SERVERS: [&str; 7] = ["ams-1", "fra-1", "par-1", "lon-1", "waw-1", "mad-1", "osl-1"];

@@ -29,6 +29,8 @@ use super::{
     workloads::NAMES,
 };
 
+pub use crate::deprecated::in_engines::*;
+
 /// A set of hosts. Everything that runs on them is stopped when this is dropped, or when the test is killed.
 pub struct EngineEnv {
     /// Declared before `hosts`, because the engines use its networks and its directory until they are dropped.

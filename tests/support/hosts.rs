@@ -23,11 +23,10 @@ use super::{
     skip::skip,
 };
 
+pub use crate::deprecated::in_hosts::*;
+
 /// The timeout for every wait. It is long enough for a loaded machine.
 pub const WAIT_TIMEOUT: Duration = Duration::from_secs(40);
-
-#[deprecated(note = "use `WAIT_TIMEOUT`")]
-pub const PATIENCE: Duration = WAIT_TIMEOUT;
 
 /// The hosts of one cluster. Their processes are stopped on drop.
 pub struct Hosts {

@@ -34,6 +34,7 @@ pub mod datacenter;
 pub mod debian;
 pub mod demo;
 pub mod deploys;
+mod deprecated;
 pub mod echo;
 pub mod engines;
 pub mod hosts;

@@ -15,6 +15,8 @@ use std::{
 
 use postroad_cluster::balancer::proxy_header::{Header, Parser};
 
+pub use crate::deprecated::in_mysql_node::*;
+
 /// What the node reports about itself.
 #[derive(Clone, Debug)]
 pub struct NodeState {
@@ -32,7 +34,7 @@ pub struct NodeState {
 /// A fake node. Its listener stops on drop.
 pub struct MysqlNode {
     pub address: SocketAddr,
-    pub state: Arc<Mutex<NodeState>>,
+    pub says: Arc<Mutex<NodeState>>,
     ended: Arc<AtomicBool>,
 }
 
@@ -62,8 +64,8 @@ impl MysqlNode {
             mysql,
             taker: None,
         };
-        let node = Self { address, state: Arc::new(Mutex::new(state)), ended: Arc::default() };
-        let state = Arc::clone(&node.state);
+        let node = Self { address, says: Arc::new(Mutex::new(state)), ended: Arc::default() };
+        let state = Arc::clone(&node.says);
         let ended = Arc::clone(&node.ended);
         thread::spawn(move || {
             for stream in listener.incoming() {
@@ -81,7 +83,7 @@ impl MysqlNode {
 
     /// The line of `[nodes]`.
     pub fn line(&self) -> String {
-        format!("{} = \"{}\"\n", self.state.lock().unwrap().id, self.address)
+        format!("{} = \"{}\"\n", self.says.lock().unwrap().id, self.address)
     }
 
     /// Stops listening. Open connections, such as a probe's, stay open.

@@ -8,11 +8,11 @@ use std::{
     time::{Duration, Instant},
 };
 
+pub use crate::deprecated::in_servers::*;
+
 /// The timeout for every wait. It is long enough for a loaded machine.
 pub const WAIT_TIMEOUT: Duration = Duration::from_mins(1);
 
-#[deprecated(note = "use `WAIT_TIMEOUT`")]
-pub const PATIENCE: Duration = WAIT_TIMEOUT;
 /// The monitoring account's password.
 pub const MONITOR_PASSWORD: &str = "watching";
 pub const APPLICATION_PASSWORD: &str = "working";

@@ -17,6 +17,8 @@ use super::{
     ports, programs,
 };
 
+pub use crate::deprecated::in_site::*;
+
 /// A web server that responds with its port and the request that it received, unless the path selects another behavior.
 const SERVER: &str = r"#!/usr/bin/python3
 import base64, hashlib, http.server, json, os, time

@@ -29,11 +29,10 @@ use super::{
     ports::free_address,
 };
 
+pub use crate::deprecated::in_tour::*;
+
 /// The timeout for every wait. It is long enough for a loaded machine.
 pub const WAIT_TIMEOUT: Duration = Duration::from_mins(1);
-
-#[deprecated(note = "use `WAIT_TIMEOUT`")]
-pub const PATIENCE: Duration = WAIT_TIMEOUT;
 
 const PAUSE: Duration = Duration::from_millis(200);
 

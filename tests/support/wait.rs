@@ -5,11 +5,10 @@ use std::{
     time::{Duration, Instant},
 };
 
+pub use crate::deprecated::in_wait::*;
+
 /// The timeout for every wait. It is long enough for a loaded machine.
 pub const WAIT_TIMEOUT: Duration = Duration::from_secs(90);
-
-#[deprecated(note = "use `WAIT_TIMEOUT`")]
-pub const PATIENCE: Duration = WAIT_TIMEOUT;
 
 #[track_caller]
 pub fn eventually(what: &str, mut holds: impl FnMut() -> bool) {

@@ -79,7 +79,7 @@ impl Pair {
         fleet.create_data(OWNER);
         let keys = fleet.hosts().path("ssh");
         let address = Networks::address(STANDBY);
-        fleet.env.engine(STANDBY).run(&format!(
+        fleet.bed.engine(STANDBY).run(&format!(
             "mkdir {keys} /run/sshd; cd {keys}; for key in host user; do ssh-keygen -q -t ed25519 -N '' -f $key; done
              echo {address} $(cat host.pub) >known
              /usr/sbin/sshd -f /dev/null -h $PWD/host -E $PWD/log -o ListenAddress={address} -o PidFile=none \
@@ -91,7 +91,7 @@ impl Pair {
 
     /// Runs a shell script on a host without a timeout, and returns its output.
     fn shell(&self, host: usize, script: &str) -> String {
-        let output = self.fleet.env.engine(host).command("bash").args(["-ec", script]).output().unwrap();
+        let output = self.fleet.bed.engine(host).command("bash").args(["-ec", script]).output().unwrap();
         assert!(output.status.success(), "{script}: {}", String::from_utf8_lossy(&output.stderr));
         String::from_utf8_lossy(&output.stdout).into_owned()
     }
@@ -111,7 +111,7 @@ impl Pair {
             if now["copy"]["counter"].as_u64() > before {
                 return now["copy"].take();
             }
-            assert!(began.elapsed() < WAIT_TIMEOUT, "timed out waiting for a copy: {now}\n{}", self.fleet.env.logs());
+            assert!(began.elapsed() < WAIT_TIMEOUT, "timed out waiting for a copy: {now}\n{}", self.fleet.bed.logs());
             sleep(Duration::from_millis(200));
         }
     }
@@ -134,7 +134,7 @@ impl Pair {
 
     /// The total number of bytes that the standby's network interface has received.
     fn received(&self) -> f64 {
-        let devices = fs::read_to_string(format!("/proc/{}/net/dev", self.fleet.env.engine(STANDBY).host_pid()));
+        let devices = fs::read_to_string(format!("/proc/{}/net/dev", self.fleet.bed.engine(STANDBY).host_pid()));
         number_after(&devices.unwrap(), "eth0:")
     }
 

@@ -15,6 +15,8 @@ use crate::{
     paths,
 };
 
+pub use crate::deprecated::in_keyboard::*;
+
 pub const WIDE: Mode = Mode { dark: false, width: 1_400, height: 900 };
 pub const PHONE: Mode = Mode { dark: false, width: 390, height: 844 };
 

@@ -9,6 +9,8 @@ use serde_json::Value;
 
 use crate::{hosts::Hosts, wait::WAIT_TIMEOUT};
 
+pub use crate::deprecated::in_operator::*;
+
 /// The user who opens the console in tests.
 pub const USER: &str = "ann";
 

@@ -51,7 +51,7 @@ pub(super) fn install(pair: &Pair, scale: usize) {
     let port = "--port 5432 --from ams-1=127.0.0.1:5433 --stop-signal INT";
     pair.cli(&format!("add app --run {program} --data-in {DATA} --on fra-1 {port} {SETTINGS}"));
     let create = format!("{PROGRAMS}/psql {CLIENT} -c 'create table probes ()'");
-    pair.fleet.env.eventually("PostgreSQL responds", || pair.fleet.env.engine(0).try_run(&create).is_ok());
+    pair.fleet.bed.eventually("PostgreSQL responds", || pair.fleet.bed.engine(0).try_run(&create).is_ok());
     pair.shell(0, &format!("{PROGRAMS}/pgbench {CLIENT} --initialize --init-steps dtGvp --scale {scale} postgres"));
     execute(pair, "checkpoint");
     let size = pair.copy_after(|| pair.cli("set app --on par-1 --detach"))["bytes"].as_f64().unwrap() / MB;
@@ -65,7 +65,7 @@ pub(super) fn execute(pair: &Pair, statement: &str) {
 /// Runs `pgbench` until the returned process is dropped.
 pub(super) fn endless_load(pair: &Pair, more_flags: &str) -> Process {
     let flags = format!("{CLIENT} --no-vacuum --client {CLIENTS} --time 86400 {more_flags} postgres");
-    let mut command = pair.fleet.env.engine(0).command(format!("{PROGRAMS}/pgbench"));
+    let mut command = pair.fleet.bed.engine(0).command(format!("{PROGRAMS}/pgbench"));
     Process::start("pgbench", command.args(flags.split_whitespace()), &pair.fleet.hosts().path("pgbench.log")).unwrap()
 }
 
@@ -83,7 +83,7 @@ pub(super) fn run(report: &mut Report, divisor: usize, has_pause: bool, has_gap:
 /// Starts `pgbench` at full speed. It logs the latency of each transaction to a file with the prefix `log`.
 fn load(pair: &Pair, seconds: usize, log: &str) -> Child {
     let flags = format!("{CLIENT} --no-vacuum --client {CLIENTS} --time {seconds} --log --log-prefix {log} postgres");
-    let mut command = pair.fleet.env.engine(0).command(format!("{PROGRAMS}/pgbench"));
+    let mut command = pair.fleet.bed.engine(0).command(format!("{PROGRAMS}/pgbench"));
     command.args(flags.split(' ')).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap()
 }
 
@@ -140,14 +140,14 @@ fn gap(report: &mut Report, pair: &Pair) {
     clients.wait().unwrap();
     pair.cli("start app");
 
-    let engine = pair.fleet.env.engine(0);
+    let engine = pair.fleet.bed.engine(0);
     let times = pair.fleet.hosts().path("probes");
     let mut command = engine.command("/usr/bin/python3");
     let mut probe = command.args(["-c", PROBE]).stdout(fs::File::create(&times).unwrap()).spawn().unwrap();
     let written = || -> Vec<f64> { fs::read_to_string(&times).unwrap().lines().flat_map(str::parse).collect() };
     let await_progress = || {
         let before = written().len();
-        pair.fleet.env.eventually("writes succeed", || written().len() > before + 10);
+        pair.fleet.bed.eventually("writes succeed", || written().len() > before + 10);
     };
     await_progress();
     let mut clients = load(pair, 3600, "unread");

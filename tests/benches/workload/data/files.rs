@@ -46,8 +46,8 @@ fn write(pair: &Pair, name: &str, (count, bytes): (usize, usize), random: &mut S
 /// Asserts that the standby's files are identical to the owner's.
 fn compare(pair: &Pair) {
     let [own, copy] = [OWNER, STANDBY].map(|host| pair.fleet.data(host).display().to_string());
-    pair.fleet.env.eventually("the standby has the owner's files", || {
-        pair.fleet.env.engine(0).try_run(&format!("diff --recursive --brief {own} {copy}")).is_ok()
+    pair.fleet.bed.eventually("the standby has the owner's files", || {
+        pair.fleet.bed.engine(0).try_run(&format!("diff --recursive --brief {own} {copy}")).is_ok()
     });
 }
 
