@@ -28,6 +28,17 @@ impl StartTime {
         self.period_used += pause;
         self.period_used <= period
     }
+
+    /// Charges `pause` to the allowance for services if a project has one that has not started. Returns whether there
+    /// was time left. A replica serves as soon as its main service is healthy, which can be before the others start.
+    pub(super) fn spend_on_unstarted_services(&mut self, workload: &Workload, pause: Duration) -> bool {
+        let mut services = wanted_replicas(workload).flat_map(|replica| &replica.services);
+        let is_waiting = self.services_wait < SERVICES_MAX && services.any(ServiceReport::is_unstarted);
+        if is_waiting {
+            self.services_wait += pause;
+        }
+        is_waiting
+    }
 }
 
 /// The workload's start period, if a replica is starting now.
@@ -40,6 +51,10 @@ pub fn start_period(workload: &Workload) -> Option<Duration> {
 
 /// The replicas that should run but have not passed their health check yet.
 pub fn starting(workload: &Workload) -> impl Iterator<Item = &ReplicaStatus> {
+    wanted_replicas(workload).filter(|replica| replica.obstacle.is_some() || replica.next_slot.is_some())
+}
+
+fn wanted_replicas(workload: &Workload) -> impl Iterator<Item = &ReplicaStatus> {
     let replicas = workload.status.iter().filter(|status| status.is_wanted()).flat_map(|status| &status.replicas);
-    replicas.filter(|replica| !replica.is_stopping() && (replica.obstacle.is_some() || replica.next_slot.is_some()))
+    replicas.filter(|replica| !replica.is_stopping())
 }

@@ -209,7 +209,8 @@ impl<'a> Wait<'a> {
             && status.candidates.iter().any(|candidate| candidate.is_preparing);
         let runs_command = awaits_command && status.command_node.is_some();
         let is_preparing = is_preparing || runs_command && spent.preparing < PREPARING_MAX + BEFORE_ROLLOUT_TIMEOUT;
-        let is_reached = is_steady && is_at_goal;
+        let awaits_services = is_at_goal && spent.start_time.spend_on_unstarted_services(workload, ASK_EVERY);
+        let is_reached = is_steady && is_at_goal && !awaits_services;
         if is_reached && status.awaits_spare() && self.spare_responses < SPARE_RESPONSES_MAX {
             self.spare_responses += 1;
             return None;
@@ -226,7 +227,7 @@ impl<'a> Wait<'a> {
         // Waiting for images does not help a failing replica.
         if is_preparing && !is_failing {
             spent.preparing += ASK_EVERY;
-        } else if !may_still_start {
+        } else if !may_still_start && !awaits_services {
             spent.waited += ASK_EVERY;
         }
         None
@@ -275,6 +276,7 @@ pub fn give_back(
 
 #[cfg(test)]
 mod tests {
+    use postroad_cluster::workload::view::ReplicaUsage;
     use serde_json::json;
 
     use super::*;
@@ -293,6 +295,32 @@ mod tests {
             }
             let pauses = (0..1_000_u32).find(|_| wait.judge(&workload, None, &mut |_| {}).is_some()).unwrap();
             assert_eq!(ASK_EVERY * pauses, WAIT_MAX, "after {early_responses} early responses");
+        }
+    }
+
+    #[test]
+    fn waits_until_all_long_running_services_have_started() {
+        for (service, expected) in [
+            (json!({ "state": "is being started" }), None),
+            (json!({ "state": "is waiting for worker" }), None),
+            (json!({ "state": "runs" }), Some(true)),
+            (json!({ "state": "has not passed its own health check yet" }), Some(true)),
+            (json!({ "state": "is waiting for db", "is_one_off": true }), Some(true)),
+            (json!({ "state": "was stopped by hand", "has_trouble": true }), Some(true)),
+        ] {
+            let replica = json!({
+                "node": "ams-1", "epoch": 1, "since": 0, "is_old": false, "reloaded": 0,
+                "usage": ReplicaUsage::default(), "services": [service],
+            });
+            let status = json!({
+                "name": "shop", "state": "running", "wanted": 1, "failover": "fast", "candidates": [], "voters": [],
+                "available_mode": true, "copies": [replica],
+            });
+            let workload = json!({ "name": "shop", "spec": {}, "made": 0, "changed": 1, "status": status });
+            let workload: Workload = serde_json::from_value(workload).unwrap();
+            let mut wait = Wait::new(None, Goal::Placed(&[]));
+            // This is ten times `WAIT_MAX`, which must not limit the wait for services.
+            assert_eq!((0..1_000).find_map(|_| wait.judge(&workload, None, &mut |_| {})), expected, "{service}");
         }
     }
 }

@@ -103,6 +103,8 @@ impl ServiceReport {
     pub const CANNOT_START: &'static str = "cannot start";
     #[doc(hidden)]
     pub const WAS_STOPPED: &'static str = "was stopped by hand";
+    #[doc(hidden)]
+    pub const AWAITS_HEALTH_CHECK: &'static str = "has not passed its own health check yet";
     /// A suffix that may follow any state.
     #[doc(hidden)]
     pub const NAME_IS_TAKEN: &'static str = ", and another container has its name ";
@@ -123,6 +125,13 @@ impl ServiceReport {
             Self::RUNS => self.is_one_off,
             state => !self.has_trouble && !state.contains(Self::CANNOT_START),
         }
+    }
+
+    /// Whether a long-running service is still waiting for its container to start.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_unstarted(&self) -> bool {
+        self.is_coming_up() && !self.is_one_off && !self.state.starts_with(Self::AWAITS_HEALTH_CHECK)
     }
 
     /// Returns the report with its strings sanitized and truncated, because another node may have sent anything.

@@ -352,6 +352,6 @@ fn normal_state(service: &Service, record: &ServiceRecord, running: Option<&Cont
         None => ServiceReport::IS_RESTARTED,
         Some(None) => ServiceReport::RUNS,
         Some(Some(health)) if health.is_healthy.is_some() => ServiceReport::IS_HEALTHY,
-        Some(Some(_)) => "has not passed its own health check yet",
+        Some(Some(_)) => ServiceReport::AWAITS_HEALTH_CHECK,
     }
 }
