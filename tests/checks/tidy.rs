@@ -160,12 +160,12 @@ fn shape(source: &Source) -> Vec<Violation> {
     }
     if source.path.ends_with("/mod.rs") {
         let why = "ten files of one name are hard to tell apart";
-        found.push(violation(source, 1, "a mod.rs", why, "name it after its noun, beside its directory"));
+        found.push(violation(source, 1, "a mod.rs", why, "name the file after its module, next to the directory"));
     }
     let length = source.lines.iter().filter(|line| !line.test).count();
     if length > LINES_MAX {
         let what = format!("{length} lines, at most {LINES_MAX} without tests");
-        found.push(violation(source, 1, what, "two things live in it", "split it: foo.rs beside foo/"));
+        found.push(violation(source, 1, what, "a file should have one job", "split it into submodules"));
     }
     found
 }
@@ -181,7 +181,7 @@ fn contexts(source: &Source) -> Vec<Violation> {
         if name.ends_with("Context") && fields > CONTEXT_FIELDS_MAX {
             let what = format!("{name} has {fields} fields, at most {CONTEXT_FIELDS_MAX}");
             let why = "whoever is handed it depends on all of them";
-            found.push(violation(source, line.number, what, why, "give what belongs together a type of its own"));
+            found.push(violation(source, line.number, what, why, "group related fields into their own type"));
         }
     }
     found
@@ -209,7 +209,7 @@ fn unsafe_code(source: &Source) -> Vec<Violation> {
         if !comment.iter().any(|line| line.starts_with("// SAFETY:")) || comment.len() < 2 {
             let why = "nobody can check what nobody explained";
             let instead = "do without, or explain it in a paragraph above that begins with `// SAFETY:`";
-            found.push(violation(source, line.number, "`unsafe` without a paragraph", why, instead));
+            found.push(violation(source, line.number, "`unsafe` without a safety comment", why, instead));
         }
     }
     found
@@ -255,7 +255,7 @@ fn renamed_exports(source: &Source) -> Vec<Violation> {
             if is_export && alias.starts_with(char::is_lowercase) && !is_folder {
                 let what = format!("`{name}` is exported as `{alias}`");
                 let instead = "use its own name, and keep a released one in deprecated.rs";
-                found.push(violation(source, line.number, what, "a path must lead to its file", instead));
+                found.push(violation(source, line.number, what, "the path must refer to an existing file", instead));
             }
         }
         if code.contains(';') {
@@ -287,7 +287,7 @@ fn the_workspace_is_tidy() {
     assert!(sources.len() > 30, "too few source files were found in the workspace");
     let violations = sources.iter().flat_map(check).chain(order::order(&sources));
     let violations: Vec<String> = violations.map(|violation| violation.to_string()).collect();
-    assert!(violations.is_empty(), "{} breaches\n{}", violations.len(), violations.join("\n"));
+    assert!(violations.is_empty(), "{} violations\n{}", violations.len(), violations.join("\n"));
 }
 
 #[test]
