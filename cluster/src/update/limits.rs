@@ -55,6 +55,10 @@ pub const CHECK_INTERVAL: Duration = Duration::from_millis(250);
 /// How long a node reports a restart of its worker. The problem clears at most this long after its cause is gone.
 pub const RESTARTS_WINDOW: Duration = Duration::from_mins(15);
 
+/// The minimum time for which a worker must run before a crash loop counts as ended. It is many times the supervisor's
+/// longest backoff, and longer than a worker takes to start and to be detected as hung.
+pub(super) const RESTARTS_QUIET_MIN: Duration = Duration::from_mins(3);
+
 /// Number of worker restarts within the window that is reported as a problem. One or two may be accidental, or caused
 /// by an operator.
 pub const RESTARTS_MIN: u32 = 3;

@@ -10,7 +10,7 @@ use postroad_core::{
 use serde::{Deserialize, Serialize};
 
 use super::{
-    limits::RESTARTS_WINDOW,
+    limits::{RESTARTS_MIN, RESTARTS_QUIET_MIN, RESTARTS_WINDOW},
     record::{Phase, Run},
 };
 use crate::{
@@ -84,11 +84,19 @@ pub struct Restarts {
 }
 
 impl Restarts {
-    /// Summarizes the ages of worker exits. Returns `None` if none is recent.
+    /// Summarizes the ages of worker exits. Returns `None` if none is recent, or if a crash loop has ended.
+    ///
+    /// A loop has ended once the worker has run for twice the longest interval between the exits, and for at least
+    /// three minutes. The status thus recovers soon after a short burst, and does not flap between slow crashes.
     #[must_use]
     pub fn of(ages: impl Iterator<Item = Duration>, reason: String) -> Option<Self> {
-        let ages: Vec<Duration> = ages.filter(|age| *age < RESTARTS_WINDOW).collect();
-        Some(Self { count: ages.len() as u32, age: ages.into_iter().min()?, reason })
+        let mut ages: Vec<Duration> = ages.filter(|age| *age < RESTARTS_WINDOW).collect();
+        ages.sort_unstable();
+        let count = ages.len() as u32;
+        let age = *ages.first()?;
+        let longest_interval = ages.windows(2).map(|pair| pair[1].saturating_sub(pair[0])).max().unwrap_or_default();
+        let has_ended = count >= RESTARTS_MIN && age >= RESTARTS_QUIET_MIN.max(2 * longest_interval);
+        (!has_ended).then_some(Self { count, age, reason })
     }
 }
 
@@ -115,4 +123,26 @@ pub enum Progress {
     Replaced,
     /// The previous binary is still running or was restored, for this reason.
     Failed(String),
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn crash_loop_is_reported_until_the_worker_has_outlasted_it() {
+        for (ages, expected) in [
+            (&[][..], None),
+            (&[900], None),
+            (&[600, 601], Some(2)),
+            (&[181, 179, 180], Some(3)),
+            (&[182, 180, 181], None),
+            (&[300, 500, 700], Some(3)),
+            (&[400, 600, 800], None),
+            (&[0, 400, 401, 402], Some(4)),
+        ] {
+            let restarts = Restarts::of(ages.iter().copied().map(Duration::from_secs), String::new());
+            assert_eq!(restarts.map(|restarts| restarts.count), expected, "{ages:?}");
+        }
+    }
 }
