@@ -22,7 +22,7 @@ fn probes_each_mysql_version_with_its_own_statements() {
         let node = balancer.node("2");
         assert_eq!((&node["lag_bytes"], &node["version"]), (&0.into(), &version.into()), "{node}");
         assert!(node["probe_error"].is_null(), "{node}");
-        second.state.lock().unwrap().role = "WRITABLE REPLICA".to_owned();
+        second.says.lock().unwrap().role = "WRITABLE REPLICA".to_owned();
         until("the writable replica is detected", || (balancer.node("2")["writable"] == true).then_some(()));
         assert_eq!(balancer.primary().as_deref(), Some("1"));
     }

@@ -92,7 +92,7 @@ fn custom_engine_is_routed_by_epoch_and_sees_client_addresses() {
     let mut open = connect_from("127.0.0.5", balancer.rw);
     greeting(&open).unwrap();
     {
-        let mut state = second.state.lock().unwrap();
+        let mut state = second.says.lock().unwrap();
         state.role = "PRIMARY".to_owned();
         state.epoch = 2;
     }
@@ -414,7 +414,7 @@ fn both_connections_use_keepalives_and_half_close_propagates_both_ways() {
 
     let node = MysqlNode::start("n1", "NONE", "");
     let (taker, taken) = mpsc::channel();
-    node.state.lock().unwrap().taker = Some(taker);
+    node.says.lock().unwrap().taker = Some(taker);
     // Use a long timeout, because a probe that times out on a busy machine would close the write connections.
     let long_timeouts = MONITOR.replace("timeout_ms = 2000", "timeout_ms = 30000");
     let balancer = balance_by(&long_timeouts, "", &node.line());

@@ -19,8 +19,8 @@ const SLEEPER: &str = "#!/bin/sh\nexec sleep 600\n";
 fn fleet() -> Option<DataHosts> {
     let mut fleet = DataHosts::without_nodes(NAMES.len())?;
     let directory = small_disk(&fleet);
-    fleet.env.engine(PAR).run(&format!("mkdir {directory}; mount -t tmpfs -o size=32m,mode=700 small {directory}"));
-    fleet.env.start_fleet();
+    fleet.bed.engine(PAR).run(&format!("mkdir {directory}; mount -t tmpfs -o size=32m,mode=700 small {directory}"));
+    fleet.bed.start_fleet();
     Some(fleet)
 }
 
@@ -30,10 +30,10 @@ fn small_disk(fleet: &DataHosts) -> String {
 
 /// Fills the disk, and waits until the cluster has noticed.
 fn fill_disk(fleet: &DataHosts) {
-    fleet.env.engine(PAR).run(&format!("cat /dev/zero >{}/ballast || true", small_disk(fleet)));
+    fleet.bed.engine(PAR).run(&format!("cat /dev/zero >{}/ballast || true", small_disk(fleet)));
     // The store can keep working within its allocated pages, so keep giving the node more to store.
     let mut port = 5_000;
-    fleet.env.eventually("par-1 cannot write", || {
+    fleet.bed.eventually("par-1 cannot write", || {
         port += 1;
         let ends = format!("--from par-1=127.0.0.1:{port} --to fra-1=127.0.0.1:{port}");
         fleet.hosts().cli(0, &format!("link add link-{port} {ends}")).done();
@@ -61,7 +61,7 @@ fn a_replica_is_not_stopped_for_a_move_to_a_node_that_cannot_write() {
     let checked = hosts.cli(0, "workload check app").text;
     assert!(checked.contains("Find out why par-1 is not voting"), "{checked}");
 
-    fleet.env.engine(PAR).run(&format!("rm {}/ballast", small_disk(&fleet)));
+    fleet.bed.engine(PAR).run(&format!("rm {}/ballast", small_disk(&fleet)));
     hosts.until(0, "workload show app", |workload| workload["status"]["next"] == "par-1");
     assert_eq!(node_of(&hosts.cli(0, "workload move app par-1").done()), "par-1");
 }

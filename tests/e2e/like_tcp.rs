@@ -298,7 +298,7 @@ fn compare_paths(compare: impl FnOnce([NamedPath<'_>; 5], [Pid; 3]) -> Vec<Strin
     }
     let database = MysqlNode::start("n1", "NONE", "");
     let (handing, taken) = mpsc::channel();
-    database.state.lock().unwrap().taker = Some(handing);
+    database.says.lock().unwrap().taker = Some(handing);
     let monitor = "user = 'monitor'\npassword = 'watching'\ntls = 'disabled'\ntimeout_ms = 10000";
     let routing = format!("proxy_protocol = true\nmax_lag_seconds = 0\n{CUSTOM}");
     let balancer = Balancer::start("engine = 'custom'", &database.line(), monitor, &routing);

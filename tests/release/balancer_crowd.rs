@@ -67,8 +67,8 @@ fn twenty_thousand_connections_need_no_threads_and_survive_server_list_change() 
     let old_replica = MysqlNode::start("n2", "SECONDARY", "");
     let new_replica = MysqlNode::start("n3", "SECONDARY", "");
     let (taker, taken) = mpsc::channel();
-    primary.state.lock().unwrap().taker = Some(taker.clone());
-    old_replica.state.lock().unwrap().taker = Some(taker);
+    primary.says.lock().unwrap().taker = Some(taker.clone());
+    old_replica.says.lock().unwrap().taker = Some(taker);
     let routing = format!("proxy_protocol = true\nmax_lag_seconds = 0\n{CUSTOM}");
     let list = [primary.line(), old_replica.line()].concat();
     let balancer = Balancer::start("engine = \"custom\"", &list, MONITOR, &routing);

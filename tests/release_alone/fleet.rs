@@ -142,7 +142,7 @@ impl UpgradedFleet {
         change(format!("workload set api --env ROUND={round}"));
         // The balancers share the new primary's epoch through the log.
         for (index, database) in self.databases.iter().enumerate() {
-            let mut state = database.state.lock().unwrap();
+            let mut state = database.says.lock().unwrap();
             let role = if index == round % 2 { "PRIMARY" } else { "SECONDARY" };
             role.clone_into(&mut state.role);
             state.epoch = round as u64 + 1;

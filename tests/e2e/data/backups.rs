@@ -123,7 +123,7 @@ fn copies_continue_during_slow_first_upload() {
          exec {} \"$@\"\n",
         restic.display()
     );
-    let standby = fleet.env.engine(2);
+    let standby = fleet.bed.engine(2);
     standby.install("restic", &slow);
     let ledger = fleet.create_data(1).join("ledger");
     fs::write(&ledger, "first").unwrap();
@@ -131,9 +131,9 @@ fn copies_continue_during_slow_first_upload() {
     hosts.cli(0, &format!("workload add app --run {} --data-in {DATA} {options}", fleet.program("app", APP))).done();
 
     let setting = hosts.begin(0, &storage.set_line());
-    fleet.env.eventually("the upload starts", || standby.path("srv/uploading").exists());
+    fleet.bed.eventually("the upload starts", || standby.path("srv/uploading").exists());
     fs::write(&ledger, "second").unwrap();
-    fleet.env.eventually("a copy arrives", || texts(&fleet.data(2)).values().eq(["second"]));
+    fleet.bed.eventually("a copy arrives", || texts(&fleet.data(2)).values().eq(["second"]));
     standby.run("touch /srv/fast");
     setting.end().done();
 
@@ -178,7 +178,7 @@ fn unusable_repository_reports_cause_and_replica_keeps_running() {
     let mut changing = env.storage.restic(Some("app"));
     let mut changing = changing.args(["key", "passwd"]).stdin(Stdio::piped()).spawn().unwrap();
     env.fleet
-        .env
+        .bed
         .eventually("the repository is locked", || fs::read_dir(repository.join("locks")).unwrap().count() > 0);
     env.assert_backup_fails("locked");
 

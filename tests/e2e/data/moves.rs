@@ -35,7 +35,7 @@ fn numbers(fleet: &DataHosts, host: usize, directory: &str) -> Vec<usize> {
 
 fn await_writes(fleet: &DataHosts, host: usize) {
     let before = numbers(fleet, host, "written").len();
-    fleet.env.eventually("the replica writes", || numbers(fleet, host, "written").len() > before + 2);
+    fleet.bed.eventually("the replica writes", || numbers(fleet, host, "written").len() > before + 2);
 }
 
 fn data(fleet: &DataHosts, wanted: impl Fn(&Value) -> bool) -> Value {
@@ -47,12 +47,12 @@ fn counting() -> Option<DataHosts> {
     let fleet = DataHosts::start()?;
     let run = fleet.program("app", COUNTER);
     for host in [FRA, PAR] {
-        fleet.env.engine(host).run("mkdir -m 777 /srv/written");
+        fleet.bed.engine(host).run("mkdir -m 777 /srv/written");
     }
     fleet.create_data(FRA);
     let options = "--on fra-1 --on par-1 --failover fast --copy-every 2 --max-pause 10 --stop-timeout 120";
     fleet.hosts().cli(0, &format!("workload add app --run {run} --data-in {DATA} {options}")).done();
-    fleet.env.eventually("the standby has a copy", || !numbers(&fleet, PAR, "data").is_empty());
+    fleet.bed.eventually("the standby has a copy", || !numbers(&fleet, PAR, "data").is_empty());
     data(&fleet, |data| data["standby"] == "par-1" && data["copy"].is_object());
     Some(fleet)
 }
@@ -74,7 +74,7 @@ fn move_keeps_every_write_and_cancelled_move_leaves_workload_in_place() {
     // A one-off command is frozen for copies. A move waits for it, and survives a reload of the other node.
     let migrate = fleet.program("migrate", MIGRATION);
     let migrating = fleet.hosts().begin(0, &format!("workload run app -- {migrate}"));
-    fleet.env.eventually("a copy is made while the one-off command runs", || fleet.data(PAR).join("begun").exists());
+    fleet.bed.eventually("a copy is made while the one-off command runs", || fleet.data(PAR).join("begun").exists());
     let moving = fleet.hosts().begin(0, "workload move app par-1");
     data(&fleet, |data| data["change"]["step"] == "copying");
     fleet.hosts().cli(PAR, "node reload").done();
@@ -126,14 +126,14 @@ fn promoted_standby_resumes_from_copy_and_old_owner_keeps_data_until_discard() {
     assert_eq!(numbers(&fleet, PAR, "written")[0], copied + 1);
 
     fleet.revive(FRA);
-    fleet.env.eventually("the old owner steps down", || fleet.hosts().log(FRA).contains("StepDown"));
+    fleet.bed.eventually("the old owner steps down", || fleet.hosts().log(FRA).contains("StepDown"));
     let status = data(&fleet, |data| data["unreachable"][0].is_null());
     assert!(status["owner"] == "par-1" && status["replaced"][0]["node"] == "fra-1", "{status}");
     assert_eq!((numbers(&fleet, FRA, "data"), numbers(&fleet, FRA, "written")), left);
 
     fleet.hosts().cli(0, "workload data app --discard fra-1 --yes").done();
     data(&fleet, |data| data["standby"] == "fra-1" && data["copy"].is_object());
-    fleet.env.eventually("the old owner receives the new owner's data", || {
+    fleet.bed.eventually("the old owner receives the new owner's data", || {
         numbers(&fleet, FRA, "data").len() > left.0.len()
     });
     assert_eq!(numbers(&fleet, FRA, "written"), left.1);

@@ -65,7 +65,7 @@ fn emptied_data_raises_alert_and_one_command_restores_held_copy() {
 
     hosts.cli(0, &format!("{restore} --yes")).done();
     assert_eq!(texts(&data), whole);
-    fleet.env.eventually("the workload starts again", || starts(&fleet, FRA) == 2);
+    fleet.bed.eventually("the workload starts again", || starts(&fleet, FRA) == 2);
     hosts.cli(0, "workload restore app --undo --yes").done();
     assert_eq!(texts(&data), emptied);
     hosts.cli(0, &format!("{restore} --yes")).done();
@@ -79,7 +79,7 @@ fn emptied_data_raises_alert_and_one_command_restores_held_copy() {
     hosts.until(0, "status", |status| problem(status, "WORKLOAD_DATA_DELETED").is_none());
     let is_held = |copy: &Value| copy["kind"].as_str().unwrap().starts_with("before-");
     hosts.until(0, "workload show app", |shown| !copies(shown).any(is_held));
-    fleet.env.eventually("the owner has freed the disk space", || {
+    fleet.bed.eventually("the owner has freed the disk space", || {
         let mut entries = fs::read_dir(hosts.path("data-1/copies/app")).unwrap().flatten();
         !entries.any(|entry| entry.file_name().to_string_lossy().starts_with("earlier-"))
     });
@@ -113,7 +113,7 @@ fn an_earlier_copy_is_restored_while_the_owner_is_off() {
 fn reverted_owner_overwrites_nothing_until_operator_chooses() {
     let Some(mut fleet) = running() else { return };
     let copier = fleet.hosts().path("data-1/copies/app");
-    fleet.env.eventually("the owner has stored its index", || copier.join("index").exists());
+    fleet.bed.eventually("the owner has stored its index", || copier.join("index").exists());
     let snapshot = ["record", "index"].map(|name| (copier.join(name), fs::read(copier.join(name)).unwrap()));
     fs::write(fleet.data(FRA).join("newer"), "written after the snapshot").unwrap();
     let newest = texts(&fleet.data(FRA));
@@ -145,7 +145,7 @@ fn a_workload_that_is_added_again_after_a_move_starts_on_its_newest_data() {
     let Some(fleet) = running() else { return };
     let hosts = fleet.hosts();
     hosts.cli(0, "workload move app par-1").done();
-    fleet.env.eventually("the workload starts on the new owner", || starts(&fleet, PAR) == 1);
+    fleet.bed.eventually("the workload starts on the new owner", || starts(&fleet, PAR) == 1);
     hosts.cli(0, "workload stop app").done();
     hosts.cli(0, "workload remove app --yes").done();
     fs::write(fleet.data(PAR).join("newest"), "in no copy").unwrap();
@@ -154,7 +154,7 @@ fn a_workload_that_is_added_again_after_a_move_starts_on_its_newest_data() {
     hosts.cli(0, &format!("workload add app --run /srv/app --data-in {DATA} --on fra-1")).failed(3, "DATA_IN_THE_WAY");
     hosts.cli(0, &add_line()).done();
     hosts.until(0, "workload data app", |data| data["owner"] == "par-1" && data["standby"] == "fra-1");
-    fleet.env.eventually("the outdated copy is brought up to date", || texts(&fleet.data(FRA)) == newest);
-    fleet.env.eventually("the workload starts on the last owner", || starts(&fleet, PAR) == 2);
+    fleet.bed.eventually("the outdated copy is brought up to date", || texts(&fleet.data(FRA)) == newest);
+    fleet.bed.eventually("the workload starts on the last owner", || starts(&fleet, PAR) == 2);
     assert_eq!((texts(&fleet.data(PAR)), starts(&fleet, FRA)), (newest, 1));
 }

@@ -60,7 +60,7 @@ fn promotion_warns_about_directory_missing_on_standby_and_continues_without_it()
     fleet.kill(1);
     fleet.hosts().until(0, "workload data app", |data| data["unreachable"] == json!(["fra-1"]));
 
-    fs::remove_file(fleet.env.engine(2).path("srv/app")).unwrap();
+    fs::remove_file(fleet.bed.engine(2).path("srv/app")).unwrap();
     fleet.hosts().cli(0, "workload set app --data-in /srv/more --detach").done();
     let lacks_both = |data: &Value| data["uncopied"] == json!(["/srv/more"]) && data["start_obstacle"].is_string();
     fleet.hosts().until(0, "workload data app", lacks_both);
@@ -88,7 +88,7 @@ fn node_restarts_after_receiving_copy_in_its_data_directory() {
     let mounts = hosts.path("data-2/mounts");
     let files = mounts.join("app/project/files");
     let standby_path = hosts.path("data-2");
-    fleet.env.engine(1).run(&format!("mount --bind /srv {}; mkdir -p {}", standby_path.display(), files.display()));
+    fleet.bed.engine(1).run(&format!("mount --bind /srv {}; mkdir -p {}", standby_path.display(), files.display()));
     let flags = format!("--data-in {} --on fra-1 --on par-1 --max-pause 20", files.display());
     hosts.cli(0, &format!("workload add app --run {} {flags}", fleet.program("app", IDLE))).done();
     hosts.until(0, "workload data app", |data| data["copy"].is_object());

@@ -24,9 +24,9 @@ fn copy_status_is_shown_everywhere_and_stale_copy_raises_alert() {
     fs::write(&notify, format!("#!/bin/sh\n/bin/cat >>{}\n", alerts.display())).unwrap();
     fs::set_permissions(&notify, fs::Permissions::from_mode(0o700)).unwrap();
     let console = format!("[console]\nserve = \"on\"\nlisten = \"{CONSOLE}\"\n");
-    fleet.env.configure(0, &format!("{console}[alert]\ncommand = {notify:?}\nbegins_after_seconds = 1\n"));
-    fleet.env.hosts.signal(0, Signal::TERM);
-    fleet.env.hosts.start(0);
+    fleet.bed.configure(0, &format!("{console}[alert]\ncommand = {notify:?}\nbegins_after_seconds = 1\n"));
+    fleet.bed.hosts.signal(0, Signal::TERM);
+    fleet.bed.hosts.start(0);
     fleet.hosts().until(0, "control list", |control| control["leader"].is_u64());
     let run = fleet.program("app", "#!/bin/sh\nwhile :; do sleep 1; done\n");
     fs::write(fleet.create_data(1).join("rows"), [7; 3_000]).unwrap();
@@ -45,7 +45,7 @@ fn copy_status_is_shown_everywhere_and_stale_copy_raises_alert() {
 
     let networks = fleet.hosts().networks();
     let page = move |path: &'static str| networks.on(0, move || request(CONSOLE, "GET", path, "").2);
-    fleet.env.eventually("the console and the metrics show the copy", || {
+    fleet.bed.eventually("the console and the metrics show the copy", || {
         let workloads = page("/workloads") + &page("/workloads/app");
         let metrics = page("/metrics");
         let has_metric =
@@ -63,7 +63,7 @@ fn copy_status_is_shown_everywhere_and_stale_copy_raises_alert() {
             && problem["message"].as_str().unwrap().contains("the copy on par-1, which is unreachable, is ")
     };
     fleet.hosts().until(0, "status", |status| status["problems"].as_array().unwrap().iter().any(is_stale));
-    fleet.env.eventually("the alert is sent", || {
+    fleet.bed.eventually("the alert is sent", || {
         fs::read_to_string(&alerts).is_ok_and(|text| text.contains("WORKLOAD_COPY_STALE"))
     });
     assert_eq!(fleet.hosts().cli(0, "workload show app").done()["status"]["state"], "running");

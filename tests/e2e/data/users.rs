@@ -18,7 +18,7 @@ fn set_mode(path: &Path, mode: u32) {
 }
 
 fn allow_only_nobody(fleet: &DataHosts, host: usize) {
-    fleet.env.configure(host, "users = \"nobody\"\n");
+    fleet.bed.configure(host, "users = \"nobody\"\n");
     fleet.hosts().cli(host, "node reload").done();
 }
 
@@ -58,7 +58,7 @@ fn root_owned_files_are_neither_read_nor_discarded() {
 
     chown(fleet.data(PAR), Some(NOBODY), None).unwrap();
     fleet.hosts().cli(PAR, "node reload").done();
-    fleet.env.eventually("the undeletable files are discarded", || !fleet.data(PAR).join("ledger").exists());
+    fleet.bed.eventually("the undeletable files are discarded", || !fleet.data(PAR).join("ledger").exists());
     discarding.end();
 }
 
@@ -106,7 +106,7 @@ fn standby_rejects_changes_it_cannot_apply_but_accepts_empty_lost_and_found() {
     set_mode(&outside, 0o700);
     fs::rename(&outside, data.join("lost+found")).unwrap();
     let is_owned_by_root = || fs::metadata(fleet.data(PAR).join("lost+found")).is_ok_and(|found| found.uid() == 0);
-    fleet.env.eventually("lost+found is copied", is_owned_by_root);
+    fleet.bed.eventually("lost+found is copied", is_owned_by_root);
 
     fs::hard_link(data.join("old/file"), data.join("second")).unwrap();
     await_data_problem(&fleet, &["second", "workload.users"]);
@@ -151,7 +151,7 @@ fn standby_keeps_copy_intact_when_new_path_requires_root() {
 
     stage_own_file();
     fs::rename(&staged, own.join("rows")).unwrap();
-    fleet.env.eventually("copies continue", || fleet.data(PAR).join("var/rows").exists());
+    fleet.bed.eventually("copies continue", || fleet.data(PAR).join("var/rows").exists());
 }
 
 #[test]

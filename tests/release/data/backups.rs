@@ -38,10 +38,10 @@ fn new_cluster_restores_data_from_bucket_after_losing_all_servers() {
         if host != 0 {
             fleet.wipe(host);
         }
-        fleet.env.power_on(host);
+        fleet.bed.power_on(host);
     }
     fs::remove_file(fleet.hosts().path("authority")).unwrap();
-    fleet.env.start_fleet();
+    fleet.bed.start_fleet();
 
     let hosts = fleet.hosts();
     hosts.cli(0, &storage.set_line()).done();
@@ -119,7 +119,7 @@ fn full_repository_reports_cause_and_keeps_last_backup() {
     let Some(fleet) = DataHosts::start_with(1) else { return };
     let hosts = fleet.hosts();
     let Some(storage) = Storage::directory(hosts) else { return };
-    let engine = fleet.env.engine(0);
+    let engine = fleet.bed.engine(0);
     engine.run(&format!("mount -t tmpfs -o size=8m small {}", storage.location));
     let run = fleet.program("app", APP);
     fs::write(fleet.create_data(0).join("ledger"), "small").unwrap();

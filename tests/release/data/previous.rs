@@ -21,7 +21,7 @@ fn copied_by(release: Release) -> Option<DataHosts> {
     let mut env = EngineEnv::with(&vec![setup; 3])?;
     env.hosts.programs.fill(release.program());
     env.start_fleet();
-    let fleet = DataHosts { env };
+    let fleet = DataHosts { bed: env };
     let program = fleet.program("app", "#!/bin/sh\nexec sleep 600\n");
     fs::write(fleet.create_data(FRA).join("note"), "first").unwrap();
     fs::write(fleet.data(FRA).join("large"), vec![7; 2_000_000]).unwrap();
@@ -40,7 +40,7 @@ fn data_moves_to_upgraded_standby_and_back() {
 
 fn assert_data_moves_both_ways(release: Release) {
     let Some(mut fleet) = copied_by(release) else { return };
-    switch(&mut fleet.env.hosts, PAR, Release::This);
+    switch(&mut fleet.bed.hosts, PAR, Release::This);
     for (from, to, name) in [(FRA, PAR, "par-1"), (PAR, FRA, "fra-1")] {
         fs::write(fleet.data(from).join("note"), name).unwrap();
         fleet.hosts().cli(0, &format!("workload move app {name}")).done();
@@ -61,7 +61,7 @@ fn assert_copy_is_continued(release: Release) {
     let stamp = || fs::metadata(&large).map(|file| (file.ino(), file.ctime(), file.ctime_nsec())).unwrap();
     let stored = stamp();
     for host in [PAR, FRA, 0] {
-        switch(&mut fleet.env.hosts, host, Release::This);
+        switch(&mut fleet.bed.hosts, host, Release::This);
     }
     fleet.hosts().until(0, "node raise-level --yes", |_| true);
     await_restore_point(fleet.hosts(), "app", "newest-copy");
@@ -69,7 +69,7 @@ fn assert_copy_is_continued(release: Release) {
     fs::write(fleet.data(FRA).join("note"), "second").unwrap();
     fleet.hosts().cli(0, "workload set app --copy-every 2").done();
     let note = |host| fs::read_to_string(fleet.data(host).join("note")).unwrap();
-    fleet.env.eventually("the standby has the change", || note(PAR) == "second");
+    fleet.bed.eventually("the standby has the change", || note(PAR) == "second");
     assert_eq!(stamp(), stored, "the standby rewrote a file that it already had");
 
     let earlier = await_restore_point(fleet.hosts(), "app", "earlier-copy");

@@ -31,7 +31,7 @@ impl Site {
         let program = programs::find(&[restic])?.remove(0);
         let fleet = DataHosts::start_with(1)?;
         let storage = Storage::directory(fleet.hosts())?;
-        fleet.env.engine(0).install("restic", &format!("#!/bin/sh\nexec {} \"$@\"\n", program.display()));
+        fleet.bed.engine(0).install("restic", &format!("#!/bin/sh\nexec {} \"$@\"\n", program.display()));
         fleet.create_data(0);
         let site = Self { fleet, storage };
         site.write_new_data();
@@ -46,7 +46,7 @@ impl Site {
     }
 
     fn run(&self, script: &str) -> String {
-        self.fleet.env.engine(0).run(script)
+        self.fleet.bed.engine(0).run(script)
     }
 
     fn write_new_data(&self) {
@@ -235,15 +235,15 @@ fn an_upload_to_a_frozen_server_is_aborted_and_copies_continue() {
 
     // The upload is slow enough to still be in progress when the server freezes.
     let restic = programs::find(&["restic"]).unwrap().remove(0);
-    let standby = fleet.env.engine(2);
+    let standby = fleet.bed.engine(2);
     let slow = format!(
         "#!/bin/sh\nif [ $1 = backup ]; then touch /srv/uploading; fi\nexec {} --limit-upload 500 \"$@\"\n",
         restic.display()
     );
     standby.install("restic", &slow);
-    fleet.env.engine(1).run("head -c 20000000 /dev/urandom >/srv/data/large");
+    fleet.bed.engine(1).run("head -c 20000000 /dev/urandom >/srv/data/large");
     hosts.cli(0, "backups run app --no-wait").done();
-    fleet.env.eventually("the upload starts", || standby.path("srv/uploading").exists());
+    fleet.bed.eventually("the upload starts", || standby.path("srv/uploading").exists());
     sleep(Duration::from_secs(5));
     let server = Pid::from_raw(storage.server.as_ref().unwrap().pid().try_into().unwrap()).unwrap();
     kill_process(server, Signal::STOP).unwrap();

@@ -22,8 +22,8 @@ const PAR: usize = 2;
 
 fn start(hosts: usize) -> Option<DataHosts> {
     let setup = Setup { product: Product::None, at_boot: Some(MOUNT), ..Setup::default() };
-    let mut fleet = DataHosts { env: EngineEnv::with(&vec![setup; hosts])? };
-    fleet.env.start_fleet();
+    let mut fleet = DataHosts { bed: EngineEnv::with(&vec![setup; hosts])? };
+    fleet.bed.start_fleet();
     Some(fleet)
 }
 
@@ -46,7 +46,7 @@ fn single_host_stages_backups_and_restores_on_data_disk() {
     let Some(fleet) = start(1) else { return };
     let hosts = fleet.hosts();
     let Some(storage) = Storage::directory(hosts) else { return };
-    let host = fleet.env.engine(0);
+    let host = fleet.bed.engine(0);
     host.run("mkdir /srv/data; head -c 80000000 /dev/urandom | tee /srv/first >/srv/data/ledger");
     add_workload(&fleet, "--on ams-1");
     hosts.cli(0, &storage.set_line()).done();
@@ -61,14 +61,14 @@ fn single_host_stages_backups_and_restores_on_data_disk() {
     host.run("cmp /srv/second /srv/data/ledger");
 
     hosts.cli(0, "workload data app --release --yes").done();
-    fleet.env.eventually("the staging directory is gone", || !host.run("ls -A /srv").contains(".postroad"));
+    fleet.bed.eventually("the staging directory is gone", || !host.run("ls -A /srv").contains(".postroad"));
 }
 
 #[test]
 fn restore_stages_copy_on_data_disk_even_after_disk_was_emptied() {
     let Some(fleet) = start(3) else { return };
     let hosts = fleet.hosts();
-    let owner = fleet.env.engine(FRA);
+    let owner = fleet.bed.engine(FRA);
     owner.run("mkdir /srv/data; head -c 80000000 /dev/urandom | tee /srv/first >/srv/data/ledger");
     add_workload(&fleet, STANDBY);
     await_copy_of(&fleet, 80_000_000);
@@ -94,7 +94,7 @@ fn without_space_on_any_disk_status_warns_and_a_restore_states_the_shortfall() {
     let hosts = fleet.hosts();
     // The data is a mount point, so its disk has no location outside the data.
     let script = "mkdir /srv/data; mount --bind /srv/data /srv/data; head -c 90000000 /dev/urandom >/srv/data/ledger";
-    fleet.env.engine(FRA).run(script);
+    fleet.bed.engine(FRA).run(script);
     add_workload(&fleet, STANDBY);
     await_copy_of(&fleet, 90_000_000);
 
@@ -110,10 +110,10 @@ fn a_standby_reports_that_a_promotion_would_drop_its_held_copy_and_then_drops_it
     let Some(mut fleet) = start(3) else { return };
     let script = "mkdir /srv/data /srv/uploads; head -c 16000000 /dev/urandom >/srv/data/ledger
         for name in a b c; do echo $name >/srv/uploads/$name; done";
-    fleet.env.engine(FRA).run(script);
+    fleet.bed.engine(FRA).run(script);
     add_workload(&fleet, &format!("--data-in /srv/uploads {STANDBY}"));
     await_copy_of(&fleet, 16_000_006);
-    fleet.env.engine(FRA).run("rm /srv/uploads/*");
+    fleet.bed.engine(FRA).run("rm /srv/uploads/*");
     let held = await_restore_point(fleet.hosts(), "app", "before-deletion");
     let is_doomed =
         |shown: &Value| find_copy(shown, "id", &held).is_some_and(|copy| copy["is_dropped_by_promotion"] == true);
@@ -121,7 +121,7 @@ fn a_standby_reports_that_a_promotion_would_drop_its_held_copy_and_then_drops_it
 
     // No copy is made after the free space changes.
     fleet.kill(FRA);
-    fleet.env.engine(PAR).run(&format!("head -c 40000000 /dev/zero >../data-{PAR}/filler"));
+    fleet.bed.engine(PAR).run(&format!("head -c 40000000 /dev/zero >../data-{PAR}/filler"));
     let hosts = fleet.hosts();
     hosts.until(0, "workload show app", is_doomed);
     hosts.until(0, "status", |status| problem(status, "NODE_SILENT").is_some());
