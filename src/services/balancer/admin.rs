@@ -104,7 +104,10 @@ mod tests {
             nodes: vec![],
         };
         let text = exposition(&status);
-        assert!(text.starts_with("# HELP postroad_database_uptime_seconds Seconds since it started.\n"), "{text}");
+        assert!(
+            text.starts_with("# HELP postroad_database_uptime_seconds Seconds since the balancer started.\n"),
+            "{text}"
+        );
         assert!(text.contains("\npostroad_database_uptime_seconds 1.5\n"), "{text}");
         for line in ["primary_known 1", "primary_changes_total 3", "generation 3"] {
             assert!(text.contains(&format!("\npostroad_database_{line}\n")), "{text}");
