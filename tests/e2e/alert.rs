@@ -340,6 +340,29 @@ async fn each_recipient_gets_one_email_even_if_others_fail() {
     assert!(sender(&many, "").unwrap_err().message.contains("the limit is 100"));
 }
 
+#[tokio::test]
+async fn email_is_delivered_to_a_server_that_rejects_a_loopback_greeting() {
+    let mail = Server::start(|stream| {
+        receive_mail_unless(stream, |command| (command == "EHLO [127.0.0.1]").then_some("421 try again later"))
+    });
+    let sender = SystemAlertSender::new(&Alert {
+        webhook: None,
+        format: WebhookFormat::Postroad,
+        more_alertmanagers: None,
+        secret_file: None,
+        command: None,
+        mail_to: Some("ops@example.com".to_owned()),
+        mail_from: Some("postroad@example.com".to_owned()),
+        mail_server: Some(format!("smtp://127.0.0.1:{}", mail.port)),
+        heartbeat: None,
+        policy: Policy::default(),
+    });
+    let cluster = "harbour".parse().unwrap();
+    let node = "ams-1".parse().unwrap();
+    let outgoing = OutgoingAlert { id: "harbour-7".into(), cluster, node, message: AlertMessage::test(WallTime(0)) };
+    sender.unwrap().send(Integration::Mail, outgoing).await.unwrap();
+}
+
 #[test]
 fn urls_are_handled_like_curl_and_each_service_gets_its_format() {
     let web = Server::start(|stream| {

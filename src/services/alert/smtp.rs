@@ -89,22 +89,31 @@ impl Server {
     /// Fails if the entire session fails, in which case no recipient gets the email.
     pub(super) async fn send(&self, from: &Address, to: &[&Address], mail: &[u8]) -> Result<Results, DeliveryError> {
         let deadline = Instant::now() + SESSION_TIMEOUT;
-        let connected = timeout_at(deadline, self.connect()).await.unwrap_or_else(|_| Err(dial::NO_ANSWER.to_owned()));
-        let mut connection = connected
+        let connected = timeout_at(deadline, self.connect(from)).await;
+        let (mut connection, greeting) = connected
+            .unwrap_or_else(|_| Err(dial::NO_ANSWER.to_owned()))
             .map_err(|reason| failed(format!("the mail server {} sent no valid greeting: {reason}", self.address)))?;
-        let results = self.transfer(&mut connection, deadline, from, to, mail).await;
+        let results = self.transfer(&mut connection, &greeting, deadline, from, to, mail).await;
         let _ = timeout(QUIT_TIMEOUT, connection.abort()).await;
         results
     }
 
-    async fn connect(&self) -> Result<AsyncSmtpConnection, String> {
+    /// Returns the connection, and the name that the server accepted in `EHLO`.
+    async fn connect(&self, from: &Address) -> Result<(AsyncSmtpConnection, ClientId), String> {
         let addresses = dial::resolve(&self.address).await?;
         dial::first_of(&addresses, SESSION_TIMEOUT, |address| {
             let tls = if let Encryption::Implicit(tls) = &self.encryption { Some(tls.clone()) } else { None };
-            let greeting = self.greeting.clone();
+            let mut greeting = self.greeting.clone();
             async move {
-                let connecting = AsyncSmtpConnection::connect_tokio1(address, None, &greeting, tls, None);
-                connecting.await.map_err(|error| error.to_string())
+                let mut result = AsyncSmtpConnection::connect_tokio1(address, None, &greeting, tls.clone(), None).await;
+                // Google's relay rejects `[127.0.0.1]`. The sender's domain is only the second choice, because other
+                // servers reject a client that greets them with their own domain.
+                let is_rejected = result.as_ref().is_err_and(|error| error.status().is_some());
+                if is_rejected && matches!(greeting, ClientId::Ipv4(_)) {
+                    greeting = ClientId::Domain(from.domain().to_owned());
+                    result = AsyncSmtpConnection::connect_tokio1(address, None, &greeting, tls, None).await;
+                }
+                result.map(|connection| (connection, greeting)).map_err(|error| error.to_string())
             }
         })
         .await
@@ -113,6 +122,7 @@ impl Server {
     async fn transfer(
         &self,
         connection: &mut AsyncSmtpConnection,
+        greeting: &ClientId,
         deadline: Instant,
         from: &Address,
         to: &[&Address],
@@ -121,7 +131,7 @@ impl Server {
         if let Encryption::StartTls { parameters, is_required } = &self.encryption
             && (*is_required || connection.can_starttls())
         {
-            step("encryption", deadline, connection.starttls(parameters.clone(), &self.greeting)).await?;
+            step("encryption", deadline, connection.starttls(parameters.clone(), greeting)).await?;
         }
         if let Some(credentials) = &self.credentials {
             step("the login", deadline, connection.auth(DEFAULT_MECHANISMS, credentials)).await?;
