@@ -76,7 +76,7 @@ impl Plan {
         plan.data.take_if(|data| data == Path::new(STATE));
         match &plan.data {
             Some(data) => plan.unit.writes.extend([data.clone()]),
-            None => plan.unit.state_directory = Some("postroad".to_owned()),
+            None => plan.use_default_data_directory(),
         }
         // The packaged unit does not pass `--config`, because the administrator may delete the file.
         let named = file.clone().filter(|file| file != Path::new(CONFIG) || Installed::packaged().is_none());
@@ -120,6 +120,25 @@ impl Plan {
         unit.logs_directory = (name == FIRST_BALANCER).then(|| "postroad".to_owned());
         plan.apply_balancer_config(config)?;
         Ok(plan.with_home().with_warnings())
+    }
+
+    /// Chooses how the unit creates the default data directory. Only a node that runs workloads as root keeps files of
+    /// other users there, and systemd must not change their owners.
+    fn use_default_data_directory(&mut self) {
+        if self.unit.runs_workloads && self.unit.is_root() {
+            let owner = |path: &Path| fs::metadata(path).ok().map(|metadata| metadata.uid());
+            let directory = Path::new(STATE);
+            if owner(&directory.join("node.redb")).or_else(|| owner(directory)).is_none_or(|owner| owner == 0) {
+                self.unit.creates_state_itself = true;
+                return;
+            }
+            // The node has run as another user so far, so systemd has to transfer its files to root once.
+            self.warnings.push(format!(
+                "systemd will make root the owner of all files in {STATE}. Run this command again after the service \
+                 has started, so that systemd never changes the owners of your workloads' files"
+            ));
+        }
+        self.unit.state_directory = Some("postroad".to_owned());
     }
 
     /// Adapts the unit to a node's configuration.

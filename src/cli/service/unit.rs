@@ -73,6 +73,9 @@ pub(super) struct Unit {
     pub(super) state_directory: Option<String>,
     pub(super) logs_directory: Option<String>,
     pub(super) runtime_directory: Option<String>,
+    /// Whether the unit creates [`STATE`] for root with a command. `StateDirectory=` would change the owner of every
+    /// file below it whenever the directory's own owner or group differs, and that includes the workloads' data.
+    pub(super) creates_state_itself: bool,
     /// The files that the service reads.
     pub(super) reads: BTreeSet<PathBuf>,
     /// The other directories that the service writes to.
@@ -178,6 +181,9 @@ WantedBy=multi-user.target
             // Units in `/etc` remain after the package is removed, and would otherwise fail every second forever.
             lines.push(format!("Documentation=man:postroad(1)\nConditionFileIsExecutable={PACKAGED_PROGRAM}"));
         }
+        if self.creates_state_itself {
+            lines.push(format!("RequiresMountsFor={STATE}"));
+        }
         lines.extend(self.writes.iter().map(|directory| format!("RequiresMountsFor={}", listed(directory))));
         lines
     }
@@ -195,6 +201,9 @@ WantedBy=multi-user.target
         }
         if let Some(name) = &self.state_directory {
             lines.push(format!("StateDirectory={name}\nStateDirectoryMode=0700"));
+        }
+        if self.creates_state_itself {
+            lines.push(format!("ExecStartPre=-/usr/bin/install -d -o 0 -g 0 -m 0700 {STATE}"));
         }
         if let Some(name) = &self.logs_directory {
             lines.push(format!("LogsDirectory={name}"));

@@ -81,3 +81,20 @@ fn replicas_have_delegated_cgroups_outlive_node_and_stop_before_other_services()
     host.shut_down();
     assert_eq!(read_to_string(stopped).unwrap(), "replica\ndatabase\n");
 }
+
+#[test]
+fn restart_repairs_the_data_directory_without_changing_the_owners_of_workload_files() {
+    let Some(host) = Systemd::boot() else { return };
+    host.write("/etc/postroad/postroad.toml", 0o644, "[workload]\nrun = \"on\"\n");
+    host.run(&format!("postroad {INIT}"));
+    host.follow("postroad service install", "To start it");
+    let owners = host.run(
+        "cd /var/lib/postroad; install -d -o 999 -g 999 mounts/shop/project/data
+         chown nobody:nogroup .; chmod g+rx .; systemctl restart postroad
+         stat -c %u:%g:%a . mounts/shop/project/data",
+    );
+    assert_eq!(owners, "0:0:700\n999:999:755");
+    host.until("postroad node list");
+    let stopped = host.run("systemctl stop postroad; ! postroad status 2>&1");
+    assert!(stopped.contains("Start it: systemctl enable --now postroad"), "{stopped}");
+}
