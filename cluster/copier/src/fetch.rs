@@ -48,8 +48,13 @@ async fn request_blocks(
     wire.send(Frame::Fetch(request)).await?;
     let index = receive_listing(work, wire, 2 * INDEX_WEIGHT_MAX).await?;
     let listed = work.on(vault, move |vault, disk| {
-        let mut missing_blocks = index.hashes_in_order();
-        missing_blocks.retain(|hash| !vault.has(*hash));
+        let mut missing_blocks = Vec::new();
+        for hash in index.hashes_in_order() {
+            disk.check_cancelled()?;
+            if !vault.has_intact(disk, hash) {
+                missing_blocks.push(hash);
+            }
+        }
         let stored_bytes: u64 = (0..disk.files.roots().len()).map(|root| index.stored_bytes(root)).sum();
         let bytes = stored_bytes.min(missing_blocks.len() as u64 * BLOCK);
         vault.expect(disk, bytes)?;

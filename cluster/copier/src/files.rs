@@ -92,6 +92,12 @@ pub trait Files: Send + Sync + fmt::Debug + 'static {
     /// The names of the data roots, which are the same on every host.
     fn roots(&self) -> &[String];
 
+    /// The path of [`Root::Own`], for error messages.
+    #[doc(hidden)]
+    fn own_path(&self) -> Option<String> {
+        None
+    }
+
     /// The timestamp that a file modified now would get.
     fn now(&self) -> i64;
 

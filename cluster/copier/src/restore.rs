@@ -195,6 +195,17 @@ fn explain_space_error(error: Error) -> Error {
     }
 }
 
+/// Adds advice to an error from reading the current files, which a restore must save before it replaces them.
+fn explain_read_error(error: Error) -> Error {
+    match error {
+        Error::Failed(why) => Error::Failed(format!(
+            "{why}. A restore first saves the current files. If they are corrupt, stop the workload, move them aside, \
+             and restore again"
+        )),
+        other => other,
+    }
+}
+
 /// Updates an index to match the files, and adds the blocks that it reads to `vault`, if given. Returns the fingerprint
 /// of the stamps.
 async fn read(
@@ -203,13 +214,14 @@ async fn read(
     rules: StampRules,
     vault: Option<&Shared<Vault>>,
 ) -> Result<Hash, Error> {
+    let explain = |error| if rules.activity == Activity::Running { explain_read_error(error) } else { error };
     let epoch = work.epoch();
     let planned = work.on(index, move |index, disk| {
         index.follow_clock(epoch);
         let walk = Walk::all(disk, rules.activity)?;
         Ok((walk.fingerprint(), ScanPlan::new(disk, index, walk, rules)?))
     });
-    let (fingerprint, plan) = planned.await?;
+    let (fingerprint, plan) = planned.await.map_err(explain)?;
     let bytes: u64 = plan.tasks.iter().map(Task::bytes).sum();
     if let Some(vault) = vault {
         let placed = work.on(vault, move |vault, disk| match rules.activity {
@@ -222,7 +234,7 @@ async fn read(
     }
     let unsaved = Shared::<Unsaved>::default();
     let mut scan = Scan::new(work, index, plan, Arc::default());
-    while let Some(batches) = scan.next().await? {
+    while let Some(batches) = scan.next().await.map_err(explain)? {
         let Some(vault) = vault else { continue };
         let unsaved = unsaved.clone();
         work.on(vault, move |vault, disk| unsaved.lock().save_or_count(disk, vault, &batches)).await?;
@@ -259,7 +271,7 @@ impl Unsaved {
                             Err(error) => return Err(error),
                         }
                     }
-                    if !vault.has(block.hash) && self.hashes.insert(block.hash) {
+                    if !vault.has_intact(disk, block.hash) && self.hashes.insert(block.hash) {
                         self.bytes += lz4_flex::block::compress(bytes).len() as u64;
                     }
                 }
@@ -295,8 +307,7 @@ fn verify_blocks(disk: &Disk, vault: &mut Vault, desired: &Index) -> Result<(), 
     hashes.dedup();
     for hash in hashes {
         disk.check_cancelled()?;
-        // A block that was just added has already been verified.
-        if !vault.has_just_added(hash) && vault.read(disk, hash)?.is_none() {
+        if !vault.is_verified(hash) && vault.read(disk, hash)?.is_none() {
             return Err(Error::Unsound("part of that restore point is missing or damaged. Choose another".into()));
         }
     }

@@ -59,11 +59,11 @@ impl Disk {
     /// Formats a place for an error message. Paths are untrusted, so they are quoted and escaped.
     pub(crate) fn name(&self, place: Place<'_>) -> String {
         let root = match place.root {
-            Root::Data(root) => &self.files.roots()[root],
-            Root::Own => "the copier's directory",
+            Root::Data(root) => self.files.roots()[root].clone(),
+            Root::Own => self.files.own_path().unwrap_or_else(|| "the copier's directory".to_owned()),
         };
         if place.path.is_empty() {
-            return root.into();
+            return root;
         }
         let path: String = String::from_utf8_lossy(place.path).chars().take(200).collect();
         format!("{path:?} in {root}")

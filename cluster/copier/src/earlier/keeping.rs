@@ -167,6 +167,7 @@ impl PendingCommit<'_> {
     /// any copy was removed.
     fn save_blocks(&self, disk: &Disk, vault: &mut Vault, remaining: &[Hash]) -> Result<bool, Error> {
         let mut has_lost_copies = false;
+        let is_workload_stopped = self.new.record.copy.is_some_and(|copy| copy.ends_move.is_some());
         for (taken, listed) in vault.catalog.copies.clone() {
             if listed.is_self_contained || is_planted(CopyFault::BlocksNotSaved) {
                 continue;
@@ -174,11 +175,17 @@ impl PendingCommit<'_> {
             let needs = Vault::referenced_hashes(disk, taken)?;
             let mut is_restorable = needs.is_some();
             for hash in needs.unwrap_or_default() {
-                if vault.has(hash) || remaining.binary_search(&hash).is_ok() {
+                if remaining.binary_search(&hash).is_ok() {
                     continue;
                 }
                 disk.check_cancelled()?;
                 let sources = self.sources.filter(|sources| sources.has(hash));
+                // A block that is leaving the files is the last chance to repair its duplicate in the vault.
+                let should_verify = sources.is_some() && !is_workload_stopped;
+                let is_saved = if should_verify { vault.has_intact(disk, hash) } else { vault.has(hash) };
+                if is_saved {
+                    continue;
+                }
                 match sources.map(|sources| sources.read(disk, hash)) {
                     // Tolerate an unreadable file, which would otherwise block all new copies.
                     None | Some(Err(Error::Unsound(_))) => is_restorable = false,

@@ -129,6 +129,8 @@ pub(crate) struct Vault {
     writing: Option<OpenPack>,
     /// The pack that was read last.
     reading: Option<(u64, Box<dyn File>)>,
+    /// The blocks that were read back and found intact since the vault was loaded.
+    verified: BTreeSet<Hash>,
     space_budget: SpaceBudget,
     /// The packs that the catalog references but that do not exist, for example because their disk is not mounted.
     missing_packs: BTreeSet<u64>,
@@ -145,6 +147,7 @@ impl Vault {
             blocks: BTreeMap::new(),
             writing: None,
             reading: None,
+            verified: BTreeSet::new(),
             space_budget: SpaceBudget::default(),
             missing_packs: BTreeSet::new(),
             may_overflow: false,
@@ -237,15 +240,28 @@ impl Vault {
         Ok(copies)
     }
 
-    /// Whether the block was added since the catalog was stored.
-    pub(crate) fn has_just_added(&self, hash: Hash) -> bool {
-        let pack = self.blocks.get(&hash).map(|location| location.pack);
-        pack.is_some() && pack == self.writing.as_ref().map(|pack| pack.number)
+    /// Whether the block was read back, or was added since the catalog was stored.
+    pub(crate) fn is_verified(&self, hash: Hash) -> bool {
+        let Some(location) = self.blocks.get(&hash) else { return false };
+        self.verified.contains(&hash) || self.writing.as_ref().is_some_and(|pack| pack.number == location.pack)
     }
 
-    /// Adds a block unless the vault already has it. The caller must have verified that `hash` matches `bytes`.
+    /// Like [`Self::has`], but reads the block back. Use this while the block can still be stored again, because a
+    /// pack may have been corrupted since it was written.
+    pub(crate) fn has_intact(&mut self, disk: &Disk, hash: Hash) -> bool {
+        if self.is_verified(hash) {
+            return true;
+        }
+        let is_intact = self.has(hash) && matches!(self.read(disk, hash), Ok(Some(_)));
+        if is_intact {
+            self.verified.insert(hash);
+        }
+        is_intact
+    }
+
+    /// Adds a block unless the vault already has it intact. The caller must have verified that `hash` matches `bytes`.
     pub(crate) fn add(&mut self, disk: &Disk, hash: Hash, bytes: &[u8]) -> Result<(), Error> {
-        if self.has(hash) {
+        if self.has_intact(disk, hash) {
             return Ok(());
         }
         let compressed = lz4_flex::block::compress(bytes);

@@ -10,7 +10,7 @@ use std::{
 
 use postroad_copier::{
     Error, Hold, Restore, Source,
-    files::{Files, New, Place, Root},
+    files::{Files, New, PACK_PREFIX, Place, Root},
     undo_restore,
 };
 use postroad_core::time::{Clock as _, WallTime};
@@ -169,6 +169,32 @@ async fn restores_earlier_copy_over_unusual_entries_and_undoes_restore() {
         let name = entry.unwrap().file_name();
         assert!(!name.to_string_lossy().starts_with("earlier-"), "{} was left behind", name.display());
     }
+}
+
+#[tokio::test]
+async fn restore_fetches_a_block_again_if_its_saved_duplicate_is_corrupt() {
+    let (mut env, restore_point, earlier) = env_with_earlier_copy().await;
+    restore(&mut env, restore_point).await.unwrap();
+    let held = env.owner.kept().await.earlier[0].taken;
+    restore(&mut env, ListedRestorePoint { taken: held, is_on_standby: false }).await.unwrap();
+    for entry in fs::read_dir(env.owner.path("own")).unwrap().flatten() {
+        if entry.file_name().to_string_lossy().starts_with(PACK_PREFIX) {
+            overwrite(&entry.path(), 0, &vec![0xff; entry.metadata().unwrap().len() as usize]);
+        }
+    }
+    restore(&mut env, restore_point).await.unwrap();
+    assert_eq!(env.owner.file_tree(), earlier);
+}
+
+#[tokio::test]
+async fn restore_explains_how_to_get_past_an_unreadable_file() {
+    let mut env = CopierEnv::new(&[("data/file", b"text")]).await;
+    env.owner.watched.hook(|call, place| {
+        if call == "open" && place.root != Root::Own { Err(io::Error::other("it is corrupt")) } else { Ok(()) }
+    });
+    let mut restore = Restore::begin(&mut env.owner.site, &env.owner.files).await.unwrap();
+    let error = restore.save_present(&env.owner.files).await.unwrap_err().to_string();
+    assert!(error.contains("it is corrupt") && error.contains("move them aside"), "{error}");
 }
 
 #[tokio::test]
