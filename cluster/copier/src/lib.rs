@@ -69,7 +69,7 @@ pub use self::{
     earlier::{CompletionCost, EarlierCopy, Hold, Keeping, Kept, takeover::dropped_by_promotion},
     error::Error,
     estimate::{Estimate, estimate},
-    links::OutwardLink,
+    links::{OutwardLink, is_system_link},
     passes::Progress,
     record::{Finished, Generation, Record, Role},
     restore::{Restore, Source, undo_restore},

@@ -187,6 +187,7 @@ impl TaskRunner {
         self.writers.close_gate_and_wait().await.map_err(|error| Error::Failed(error.to_string()))?;
         self.announce(ErrandState::Writing);
         let files = self.open_stopped_data().await?;
+        runner.host.check_restorable(self.wanted(DataPurpose::Inspect)).await?;
         // Set the flag before writing. If this task is canceled, replicas must stay blocked until the host has checked
         // whether the files are consistent.
         runner.custody.state().kept.is_half_restored = true;

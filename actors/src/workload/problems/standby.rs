@@ -25,8 +25,9 @@ pub(super) fn stray_links(workload: &WorkloadStatus) -> Option<(Kind, String, St
     }
     let name = &workload.name;
     let summaries: Vec<String> = links.iter().map(StrayLinkStatus::summary).collect();
-    let message = format!("workload {name} may not start after a move or a promotion: {}", summaries.join("; "));
-    let hint = StrayLinkStatus::next_step(name.as_str(), workload.kind.is_some());
+    let message =
+        format!("workload {name} may lose data or fail to start after a move or a promotion: {}", summaries.join("; "));
+    let hint = links.first()?.remedy(name.as_str(), workload.kind.is_some());
     Some((persistent(Severity::AtRisk, "WORKLOAD_COPY_INCOMPLETE"), message, hint))
 }
 

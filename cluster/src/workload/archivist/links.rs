@@ -8,10 +8,21 @@ use crate::workload::{
 };
 
 impl StrayLink {
+    /// Describes the journal of a root that is a single database file. Like a link's target, the journal is a file
+    /// outside the root that the data depends on. Its name is the name of the database followed by `suffix`.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn journal(root: DataRoot, suffix: &str) -> Self {
+        Self { root, path: String::new(), target: suffix.to_owned() }
+    }
+
     /// Whether the link's target is left out of the copies. In a container, a target outside all mounts does not count,
     /// because it belongs to the image, which every host has.
     #[must_use]
     pub fn leaves_data(&self, program: &ProgramSpec, roots: &[DataRoot]) -> bool {
+        if self.path.is_empty() {
+            return self.journal_leaves_data(program, roots);
+        }
         let Some(containers) = &program.containers else {
             let DataRoot::Path(root) = &self.root else { return false };
             let target = self.target_below(root);
@@ -24,6 +35,23 @@ impl StrayLink {
                 |other: &&Mount| other.service == mount.service && DataRoot::of_path(&other.target).contains(&target);
             let innermost = containers.mounts.iter().filter(has_target).max_by_key(|other| other.target.len());
             innermost.is_some_and(|other| other.kind != MountKind::Data)
+        })
+    }
+
+    /// Unlike a link's target, a journal outside all mounts counts, because the container writes it to its own layer.
+    fn journal_leaves_data(&self, program: &ProgramSpec, roots: &[DataRoot]) -> bool {
+        let next_to = |database: &str| DataRoot::of_path(&format!("{database}{}", self.target));
+        let Some(containers) = &program.containers else {
+            let DataRoot::Path(database) = &self.root else { return false };
+            return !roots.iter().any(|root| root.contains(&next_to(database)));
+        };
+        let mut writers = containers.mounts.iter().filter(|mount| self.is_in(mount) && !mount.is_read_only);
+        writers.any(|mount| {
+            let journal = next_to(&mount.target);
+            let has_journal =
+                |other: &&Mount| other.service == mount.service && DataRoot::of_path(&other.target).contains(&journal);
+            let innermost = containers.mounts.iter().filter(has_journal).max_by_key(|other| other.target.len());
+            innermost.is_none_or(|other| other.kind != MountKind::Data)
         })
     }
 
@@ -67,6 +95,33 @@ mod tests {
         let roots = ["/srv/db", "/srv/wal"].map(DataRoot::of_path);
         for (target, leaves) in [("/srv/wal/1", false), ("../wal", false), ("/mnt/wal", true), ("../walrus", true)] {
             assert_eq!(link(roots[0].clone(), target).leaves_data(&ProgramSpec::default(), &roots), leaves, "{target}");
+        }
+    }
+
+    #[test]
+    fn journal_leaves_the_data_unless_it_is_mounted_too() {
+        let mount = |target: &str, is_read_only| Mount {
+            source: format!("/srv{target}"),
+            target: target.to_owned(),
+            origin: MountOrigin::Bind,
+            kind: MountKind::Data,
+            is_read_only,
+            ..Mount::default()
+        };
+        let journal = StrayLink::journal(DataRoot::of_path("/srv/app/db"), "-wal");
+        for (mounts, leaves) in [
+            (vec![mount("/app/db", false)], true),
+            (vec![mount("/app/db", true)], false),
+            (vec![mount("/app/db", false), mount("/app/db-wal", false)], false),
+            (vec![mount("/app/db", false), mount("/app/uploads", false)], true),
+        ] {
+            let containers = ContainerSpec { mounts, ..ContainerSpec::default() };
+            let program = ProgramSpec { containers: Some(containers), ..ProgramSpec::default() };
+            assert_eq!(journal.leaves_data(&program, &program.data_roots()), leaves, "{program:?}");
+        }
+        for (other, leaves) in [("/srv/app/db-wal", false), ("/srv/uploads", true)] {
+            let roots = [journal.root.clone(), DataRoot::of_path(other)];
+            assert_eq!(journal.leaves_data(&ProgramSpec::default(), &roots), leaves, "{other}");
         }
     }
 

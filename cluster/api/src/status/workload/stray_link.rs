@@ -11,7 +11,8 @@ use serde::{Deserialize, Serialize};
 pub struct StrayLinkStatus {
     /// The volume or directory that contains the link.
     pub place: String,
-    /// The link's path within that volume or directory.
+    /// The link's path within that volume or directory. If it is empty, `place` is a single database file, and `target`
+    /// is the suffix of its journal.
     pub path: String,
     pub target: String,
 }
@@ -32,7 +33,28 @@ impl StrayLinkStatus {
     #[must_use]
     pub fn summary(&self) -> String {
         let Self { place, path, target } = self;
+        if path.is_empty() {
+            return format!(
+                "{place} is a single SQLite file, and its {target} file is not copied, so a copy can miss committed \
+                 rows or be corrupt"
+            );
+        }
         format!("{path} in {place} is a symbolic link to {target}, and the files there are not copied")
+    }
+
+    /// Returns the hint for fixing this entry.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn remedy(&self, workload: &str, has_containers: bool) -> String {
+        if !self.path.is_empty() {
+            return Self::next_step(workload, has_containers);
+        }
+        let step = if has_containers { "mount that directory" } else { "pass that directory to --data-in" };
+        format!(
+            "Keep the database and its journal in one directory, and {step} instead of the file. To move the database, \
+             stop the writes and export it with SQLite's .backup command inside the workload, because the file alone \
+             may be incomplete"
+        )
     }
 
     /// Returns the hint for fixing such a link.

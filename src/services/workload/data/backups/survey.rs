@@ -17,11 +17,9 @@ use postroad_cluster::{
         data::DataRoot,
     },
 };
+use postroad_copier::is_system_link;
 
-use crate::workload::data::{fitness, make_directory};
-
-/// Links into these directories do not point to workload data.
-const OWN_TREES: [&str; 4] = ["/etc", "/tmp", "/usr", "/var/run"];
+use crate::workload::data::{make_directory, sqlite};
 
 /// Calls `visit` for everything below `top` except directories. It fails if `top` is missing, which restic would skip.
 fn walk(top: &Path, mut visit: impl FnMut(&Path, &fs::Metadata) -> io::Result<()>) -> io::Result<()> {
@@ -69,18 +67,19 @@ impl Survey {
         original: &Path,
     ) -> io::Result<()> {
         let mut size = RootSize { identity: identity(original), ..RootSize::empty(root.clone()) };
+        if let Some(journal) = sqlite::journal(root, top)
+            && journal.leaves_data(&data.program, &data.roots)
+        {
+            self.contents.stray_links.push(journal);
+        }
         walk(top, |path, about| {
             self.add_stored(about);
             let relative = path.strip_prefix(top).unwrap_or(path).to_string_lossy();
             size.add_file(&relative, if about.is_file() { about.len() } else { 0 });
             if about.is_symlink() && self.contents.stray_links.len() < STRAY_LINKS_MAX {
-                let target = fs::read_link(path)?;
-                // Do not report links to system paths, because every host or image has its own programs, settings and
-                // sockets there.
-                let is_system = fitness::is_system(&target) || OWN_TREES.iter().any(|tree| target.starts_with(tree));
-                let target = target.to_string_lossy().into_owned();
+                let target = fs::read_link(path)?.to_string_lossy().into_owned();
                 let link = StrayLink { root: root.clone(), path: relative.into_owned(), target };
-                if !is_system && link.leaves_data(&data.program, &data.roots) {
+                if !is_system_link(&link.path, &link.target) && link.leaves_data(&data.program, &data.roots) {
                     self.contents.stray_links.push(link);
                 }
             }
@@ -131,7 +130,9 @@ mod tests {
         fs::write(top.join("file"), [1; 8_192]).unwrap();
         fs::hard_link(top.join("file"), top.join("link")).unwrap();
         File::create(top.join("db-wal")).unwrap().set_len(1 << 30).unwrap();
-        for (name, target) in [("pg_wal", "/mnt/wal"), ("current", "file"), ("python", "/usr/local/bin/python")] {
+        for (name, target) in
+            [("pg_wal", "/usr/local/pgsql/wal"), ("current", "file"), ("python", "/usr/local/bin/python")]
+        {
             symlink(target, top.join(name)).unwrap();
         }
         let root = DataRoot::of_path("/srv/db");
