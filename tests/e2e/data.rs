@@ -3,6 +3,7 @@
 mod backups;
 mod commands;
 mod copier;
+mod corruption;
 mod freeze;
 mod moves;
 mod restores;

@@ -66,7 +66,8 @@ pub struct Finished {
     pub sent: u64,
     /// The longest time that the workload was frozen during this copy.
     pub pause: Duration,
-    /// How many files differed unexpectedly when both hosts last hashed everything. They were sent again.
+    /// How many files differed unexpectedly when both hosts last hashed everything, or in a later verification of the
+    /// standby. They were sent again.
     pub differences: u64,
 }
 

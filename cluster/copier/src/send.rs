@@ -1,7 +1,10 @@
 //! The owner's side of a copy.
 
 use std::{
-    sync::{Arc, atomic::Ordering},
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
     time::Duration,
 };
 
@@ -42,12 +45,14 @@ pub enum Ending {
     },
 }
 
-/// Sends a copy and sets it in `state`. Returns the index, which now matches the standby's.
+/// Sends a copy and sets it in `state`. Returns the index, which now matches the standby's. `must_verify_standby` is
+/// cleared once the standby's files are known to be intact.
 pub(crate) async fn send(
     work: &Work<'_>,
     wire: &mut Wire<'_>,
     state: &mut State,
     sending: Sending,
+    must_verify_standby: &AtomicBool,
 ) -> Result<Shared<Index>, Error> {
     let Sending { term, platform, freezer, max_pause, is_thorough, ending, progress } = sending;
     let clock = work.clock;
@@ -60,13 +65,19 @@ pub(crate) async fn send(
     let (digests, weight) = loaded.await?;
     let roots =
         work.roots().iter().map(|name| (name.clone(), state.roots.get(name) == Some(&Identity::File))).collect();
-    wire.send(Frame::Offer(Offer { workload: state.record.workload, term, platform, roots, digests, is_thorough }))
-        .await?;
+    let workload = state.record.workload;
+    let verifies_standby = is_thorough || must_verify_standby.load(Ordering::Relaxed);
+    wire.send(Frame::Offer(Offer { workload, term, platform, roots, digests, is_thorough: verifies_standby })).await?;
 
     // Walk the files while the standby checks its own.
     let mut walked = TimedWalk::scan_roots(work, 0..count, Activity::Running).await?;
     let Frame::Accept(accept) = wire.receive().await?.0 else { return Err(unexpected_frame()) };
     let accepted = clock.now();
+    // If the standby found damage, keep the request until this copy has repaired it. A standby with a full disk cannot
+    // store its index, and would not remember the damage.
+    if accept.differences == 0 {
+        must_verify_standby.store(false, Ordering::Relaxed);
+    }
     if accept.lists {
         let most = weight.max(walked.walk.weight()).min(INDEX_WEIGHT_MAX) * 2 + LISTING_WEIGHT_SPARE;
         // Use the standby's index as the base for this copy. The paths in its listing are never opened on this host.
@@ -135,7 +146,7 @@ pub(crate) async fn send(
         differences: if is_thorough {
             undetected_changes.saturating_add(accept.differences)
         } else {
-            earlier_differences
+            earlier_differences.max(accept.differences)
         },
     };
     // Once `Commit` is sent, the standby may have this generation. Record first that its counter is used, and that it
@@ -149,6 +160,7 @@ pub(crate) async fn send(
     wire.send(Frame::Commit(Commit { finished, digests, age, after_accept })).await?;
     progress.sent.store(wire.bytes_sent, Ordering::Relaxed);
     let Frame::Done = wire.receive().await?.0 else { return Err(unexpected_frame()) };
+    must_verify_standby.store(false, Ordering::Relaxed);
     state.record.copy = Some(finished);
     Ok(index)
 }

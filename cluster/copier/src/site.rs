@@ -1,6 +1,6 @@
 //! [`Site`] manages one workload's data on one host, and makes all changes to the host's record of that data.
 
-use std::sync::Arc;
+use std::sync::{Arc, atomic::AtomicBool};
 
 use postroad_core::time::{Clock, WallTime};
 use tokio::sync::RwLock;
@@ -14,8 +14,7 @@ use crate::{
     files::Files,
     index::Index,
     journal,
-    links::{OutwardLink, OutwardLinks},
-    operation::Shape,
+    links::{OutwardLink, find_outward_links},
     ports::Threads,
     receive::receive,
     record::{Generation, Record, Role, State},
@@ -40,16 +39,31 @@ pub struct Site {
     busy: Arc<RwLock<()>>,
     keeping: Keeping,
     outward_links: Vec<OutwardLink>,
+    must_verify_standby: AtomicBool,
 }
 
 impl Site {
     pub fn new(threads: Arc<dyn Threads>, clock: Arc<dyn Clock>) -> Self {
-        Self { threads, clock, busy: Arc::default(), keeping: Keeping::default(), outward_links: Vec::new() }
+        Self {
+            threads,
+            clock,
+            busy: Arc::default(),
+            keeping: Keeping::default(),
+            outward_links: Vec::new(),
+            must_verify_standby: AtomicBool::new(false),
+        }
     }
 
     /// Sets the retention of earlier copies and the expected owner for subsequent calls.
     pub fn set_keeping(&mut self, keeping: Keeping) {
         self.keeping = keeping;
+    }
+
+    /// Makes the standby hash its files before it accepts the next copy, which then repairs any silent corruption. The
+    /// owner does not hash its own files, so that a failing disk on the owner cannot damage or block a good copy.
+    #[doc(hidden)]
+    pub fn verify_standby_in_next_copy(&mut self) {
+        *self.must_verify_standby.get_mut() = true;
     }
 
     /// A sample of the symbolic links that pointed outside their roots in the last copy that was sent.
@@ -340,7 +354,7 @@ impl Site {
                 if self.keeping.tells_counter {
                     wire.send(Frame::Counter(state.counter)).await?;
                 }
-                let index = send(&work, &mut wire, &mut state, sending).await?;
+                let index = send(&work, &mut wire, &mut state, sending, &self.must_verify_standby).await?;
                 Ok((state, index))
             };
             let sent = sent.await;
@@ -425,16 +439,6 @@ pub async fn check_copy(files: &Arc<dyn Files>, threads: &dyn Threads) -> Result
         Ok(())
     });
     checked.await
-}
-
-fn find_outward_links(index: &Index) -> Vec<OutwardLink> {
-    let mut links = OutwardLinks::default();
-    for (key, entry) in &index.entries {
-        if let Shape::Symlink { target } = &entry.item.shape {
-            links.check_link(key, target);
-        }
-    }
-    links.0
 }
 
 /// Fails if a restore was interrupted, because the standby must never receive a mix of old and restored files.

@@ -69,6 +69,7 @@ pub(crate) struct Offer {
     pub(crate) roots: Vec<(String, bool)>,
     /// The digests that the owner expects the standby's roots to have.
     pub(crate) digests: Vec<Hash>,
+    /// Whether the standby hashes all of its files before it accepts.
     pub(crate) is_thorough: bool,
 }
 

@@ -22,9 +22,9 @@ use std::{
 
 use postroad_copier::{
     Ending, Error, Generation, Role, Sending, check_roots, estimate,
-    files::{New, Place, Root},
+    files::{Files, New, Place, Root},
 };
-use postroad_host::system::files::SystemThreads;
+use postroad_host::system::files::{SystemFiles, SystemThreads};
 use rand::{Rng as _, SeedableRng as _, rngs::StdRng};
 use rustix::fs::{XattrFlags, removexattr, setxattr};
 
@@ -309,6 +309,47 @@ async fn thorough_copy_finds_changes_with_unchanged_timestamps_on_either_host() 
     env.owner.watched.corrupts_reads.store(true, Relaxed);
     let copy = env.try_copy(thorough(&env)).await.1.unwrap().copy.unwrap();
     assert_eq!((copy.differences, copy.sent / BLOCK), (1, 1));
+}
+
+#[tokio::test]
+async fn verifying_the_standby_repairs_it_without_reading_the_owners_other_files() {
+    let mut env = CopierEnv::new(&[("data/file", &noise(1, 3))]).await;
+    env.copy().await;
+    env.owner.watched.corrupts_reads.store(true, Relaxed);
+    env.owner.site.verify_standby_in_next_copy();
+    let copy = env.copy().await;
+    assert_eq!((copy.differences, copy.sent / BLOCK), (0, 0));
+    env.owner.watched.corrupts_reads.store(false, Relaxed);
+
+    env.standby.watched.corrupts_reads.store(true, Relaxed);
+    assert_eq!(env.copy().await.differences, 0, "the standby should be verified only once");
+    env.owner.site.verify_standby_in_next_copy();
+    let copy = env.copy_as(moving(&env)).await;
+    assert_eq!((copy.differences, copy.sent / BLOCK), (1, 1));
+}
+
+#[tokio::test]
+async fn standby_is_verified_again_if_its_repair_fails() {
+    let mut env = CopierEnv::new(&[("data/file", &noise(1, 3))]).await;
+    env.copy().await;
+    env.standby.watched.corrupts_reads.store(true, Relaxed);
+    env.standby.watched.free.store(0, Relaxed);
+    env.owner.site.verify_standby_in_next_copy();
+    assert!(matches!(env.try_copy(env.sending()).await.0, Err(Error::NoRoom(_))));
+
+    env.standby.watched.free.store(100_000_000, Relaxed);
+    let copy = env.copy_as(moving(&env)).await;
+    assert_eq!((copy.differences, copy.sent / BLOCK), (1, 1));
+}
+
+#[tokio::test]
+async fn error_shows_the_path_of_a_damaged_catalog() {
+    let mut env = CopierEnv::new(&[("data/file", b"text")]).await;
+    let own = env.owner.path("own");
+    fs::write(own.join("earlier"), "garbage").unwrap();
+    let files: Arc<dyn Files> = Arc::new(SystemFiles::new(Some(own.clone()), Vec::new()).unwrap());
+    let error = env.owner.site.kept(&files).await.unwrap_err().to_string();
+    assert!(error.contains(&format!("\"earlier\" in {}", own.display())), "{error}");
 }
 
 #[tokio::test]

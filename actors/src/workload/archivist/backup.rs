@@ -65,7 +65,9 @@ impl TaskRunner {
     }
 
     fn content(&self, is_staged: bool, taken: WallTime) -> BackupContent {
-        BackupContent { data: self.wanted(DataPurpose::Inspect), is_staged, taken, run: self.id }
+        let maintenance = self.runner.workloads.maintenance(&self.runner.workload);
+        let unmeasured = maintenance.filter(|known| known.needs_baseline).and_then(|known| known.last);
+        BackupContent { data: self.wanted(DataPurpose::Inspect), is_staged, taken, run: self.id, unmeasured }
     }
 
     /// Verifies the repository and applies the retention. This holds no lock on the files, so copies continue.
@@ -133,6 +135,8 @@ impl TaskRunner {
 
     async fn send_copy(&self, data: &DataView, transfer: Transfer) -> Result<(), Error> {
         let mut site = self.runner.lock_site().await;
+        // restic would store a silently corrupted block as if it were data.
+        site.verify_standby_in_next_copy();
         self.runner.send_copy(&mut site, data, transfer, &self.writers, Ending::Freeze).await.map(drop)
     }
 

@@ -169,6 +169,8 @@ impl JobRunner {
                 // idle, that would not be noticed immediately, and the replica would be stopped for a copy that cannot
                 // finish.
                 wait_for_one_offs(writers, custodian).await.map_err(Error::Failed)?;
+                // The standby's files become the live data, and would later overwrite the owner's intact files.
+                site.verify_standby_in_next_copy();
                 self.send_copy_before_move(site, view, transfer, writers).await;
                 let stopped = stop_for_move(writers.clone(), rest_allowed, custodian.clone());
                 Ending::Move { id: id.0, stopped: Box::pin(stopped) }
@@ -272,6 +274,7 @@ impl JobRunner {
         let _turn = turns.acquire().await;
 
         let OpenData { files, platform, .. } = self.open_data(view, DataPurpose::Send).await?;
+        let mut stray = self.host.uncopied_journals(desired_data(&self.workload, view, DataPurpose::Inspect)).await;
         let peers = &self.workloads.replicas.peers;
         let mut stream = peers.open_copy(view.added, transfer.to).await.map_err(Error::Failed)?;
         let freezer = Arc::new(writers.clone());
@@ -286,7 +289,9 @@ impl JobRunner {
             progress,
         };
         let record = site.send(&files, &mut stream, sending).await?;
-        self.custody.state().stray_links = stray_links(site.outward_links(), &view.roots, &view.program);
+        stray.extend(stray_links(site.outward_links(), &view.roots, &view.program));
+        stray.truncate(STRAY_LINKS_MAX);
+        self.custody.state().stray_links = stray;
         Ok(record)
     }
 

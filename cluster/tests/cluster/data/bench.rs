@@ -100,6 +100,7 @@ pub(super) enum Fault {
     Stuck,
     StuckAfterStop,
     Pulling,
+    EngineDown,
 }
 
 #[derive(Clone, Debug, Default)]
@@ -316,7 +317,7 @@ impl Fixture {
         let is_placed = host.view.placements.get(&name).is_some_and(|placement| placement.is_wanted);
         let is_admitted = lease.is_some_and(|lease| lease.admits(node));
         let is_free = self.promise.is_none_or(|(holder, until)| holder == node || until <= now);
-        let may_run = is_alive && (host.runs || may_start);
+        let may_run = is_alive && (host.runs || may_start && host.fault != Some(Fault::EngineDown));
         if may_run && is_admitted && is_free && voted.is_some_and(|item| item.lease.admits(node)) {
             self.promise = Some((node, now + 40));
         } else if is_alive && host.runs && !is_admitted && self.promise.is_some_and(|(holder, _)| holder == node) {
@@ -379,9 +380,10 @@ impl Fixture {
             return;
         }
         let generation = Generation { term: sender.data.term, counter: 2 * now + u64::from(ends_move.is_some()) };
+        let bytes = sender.data.copy.map_or(0, |copy| copy.bytes);
         for node in [from, to] {
             let host = self.host(node);
-            host.data.copy = Some(CopyReport { generation, ends_move, ..CopyReport::default() });
+            host.data.copy = Some(CopyReport { generation, ends_move, bytes, ..CopyReport::default() });
             host.writes = sender.writes;
             host.copied_at = now;
         }
@@ -452,7 +454,8 @@ impl Host {
     }
 
     fn report(&self, me: NodeId, now: u64) -> WorkloadReport {
-        let engine = Some(EngineReport::default());
+        let problem = (self.fault == Some(Fault::EngineDown)).then(|| "no engine is listening".to_owned());
+        let engine = Some(EngineReport { problem, ..EngineReport::default() });
         let mut report = WorkloadReport { is_host: true, engine, ..WorkloadReport::default() };
         for (name, replica) in self.view.replicas() {
             let running = self.runs.then_some(RunningReport { epoch: Epoch(1), since: WallTime(0), gap: None });

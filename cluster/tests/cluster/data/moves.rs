@@ -58,6 +58,18 @@ fn a_move_that_fails_leaves_the_workload_where_it_was() {
 }
 
 #[test]
+fn move_waits_while_the_destination_verifies_a_large_copy() {
+    let mut fixture = Fixture::running(process(&[A, B]));
+    fixture.host(A).fault = Some(Fault::Stuck);
+    for node in [A, B] {
+        fixture.host(node).data.copy.as_mut().unwrap().bytes = 100 << 30;
+    }
+    fixture.order(MoveTo(B)).unwrap();
+    fixture.run(700);
+    assert_eq!((fixture.step(), fixture.runner()), (Some(ChangeStep::Copying), Some(A)), "{}", fixture.failure());
+}
+
+#[test]
 fn receiver_report_alone_does_not_complete_a_move() {
     let mut fixture = Fixture::running(process(&[A, B]));
     fixture.host(A).fault = Some(Fault::StuckAfterStop);

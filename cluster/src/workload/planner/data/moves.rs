@@ -1,5 +1,7 @@
 //! Plans data moves: lossless switchovers of a workload and its data to another node.
 
+use core::time::Duration;
+
 use super::owned::OwnershipFacts;
 use crate::{
     id::NodeId,
@@ -10,6 +12,13 @@ use crate::{
         planner::{answer::Answer, facts::Facts, reason::Reason},
     },
 };
+
+/// The lowest rates at which a standby is expected to verify its copy. A busy hard disk is this fast.
+const VERIFIED_BYTES_PER_SECOND: u64 = 20 << 20;
+const VERIFIED_FILES_PER_SECOND: u64 = 100;
+
+/// The most time that is allowed for that verification. The copier has the same timeout.
+const VERIFICATION_MAX: Duration = Duration::from_hours(6);
 
 /// Starts moving the data off a drained owner.
 pub(in crate::workload::planner) fn begin_drain(facts: Facts<'_>) -> Answer {
@@ -63,7 +72,13 @@ pub(in crate::workload::planner) fn continue_move(facts: Facts<'_>) -> Answer {
         return owned.propose(DataStep::Stopping);
     };
 
-    let allowed = if is_copying { MOVE_STALLS_AFTER } else { CLOSED_STALLS_AFTER + owned.time_to_stop() };
+    let allowed = if !is_copying {
+        CLOSED_STALLS_AFTER + owned.time_to_stop()
+    } else if is_nearly_sent {
+        MOVE_STALLS_AFTER
+    } else {
+        MOVE_STALLS_AFTER + time_to_verify(owned, to)
+    };
     if owned.stalled_for() < allowed {
         return Answer::NotYet(waits_for);
     }
@@ -73,6 +88,13 @@ pub(in crate::workload::planner) fn continue_move(facts: Facts<'_>) -> Answer {
         return owned.abort_change(to, &format!("cannot start the workload: {why}"));
     }
     owned.abort_change(owner, &format!("has come no further for {} min", allowed.as_secs() / 60))
+}
+
+/// How long the destination may take to hash its copy. The owner reports no progress during that time.
+fn time_to_verify(owned: OwnershipFacts<'_>, to: NodeId) -> Duration {
+    let copies = [owned.ownership.owner, to].into_iter().filter_map(|node| owned.report(node)?.copy);
+    let seconds = copies.map(|copy| copy.bytes / VERIFIED_BYTES_PER_SECOND + copy.files / VERIFIED_FILES_PER_SECOND);
+    Duration::from_secs(seconds.max().unwrap_or(0)).min(VERIFICATION_MAX)
 }
 
 /// Returns the move's final copy, which contains every write, once the replica has stopped and the destination has
