@@ -121,4 +121,6 @@ pub struct BackupContent {
     pub taken: WallTime,
     /// The log entry that started the backup.
     pub run: Version,
+    /// The previous snapshot, if the log has no record of its contents. The host then reports them with this backup.
+    pub unmeasured: Option<String>,
 }

@@ -110,6 +110,8 @@ pub struct Maintenance {
     pub is_corrupt: bool,
     /// The last backup, which the repository should still have.
     pub last: Option<String>,
+    /// Whether the log has no record of that backup's contents, because it was made below format level 5.
+    pub needs_baseline: bool,
     /// The snapshot that must not be removed.
     pub held: Option<String>,
     pub lineage: Lineage,
@@ -249,6 +251,7 @@ impl BackupLog {
             is_repair_requested: verification.is_repair_requested,
             is_corrupt: verification.damage.as_ref().is_some_and(|open| !open.damage.is_located),
             last: self.last.as_ref().map(|last| last.made.snapshot.clone()),
+            needs_baseline: false,
             held: None,
             lineage: lineage.clone(),
         }
@@ -259,7 +262,8 @@ impl WorkloadBackups {
     #[must_use]
     pub fn maintenance(&self, target: &BackupTarget, lineage: &Lineage) -> Maintenance {
         let held = self.held.as_ref().map(|held| held.backup.snapshot.clone());
-        Maintenance { held, ..self.log.maintenance(target, lineage) }
+        let needs_baseline = self.log.last.is_some() && self.baseline.is_none();
+        Maintenance { needs_baseline, held, ..self.log.maintenance(target, lineage) }
     }
 }
 

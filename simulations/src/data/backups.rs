@@ -86,7 +86,7 @@ impl BackupStore for SimDataHost {
     }
 
     fn back_up(&self, repository: Repository, content: BackupContent) -> BackupFuture<MadeBackup> {
-        let BackupContent { data, is_staged, taken, run } = content;
+        let BackupContent { data, is_staged, taken, run, .. } = content;
         let host = self.host;
         let directory = if is_staged { scratch(&data.workload, "stage") } else { String::new() };
         let roots = places(&directory, &root_names(&data));

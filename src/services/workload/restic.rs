@@ -426,6 +426,22 @@ impl Restic {
         listing.finish()
     }
 
+    /// Calls `visit` with the path and size of everything in a snapshot except directories.
+    pub(super) async fn list_files(
+        &self,
+        snapshot: &Contents,
+        mut visit: impl FnMut(&str, u64) + Send,
+    ) -> Result<(), BackupError> {
+        let call = Call::new(WorkKind::Awaited, &["ls", "--json", "--no-lock", &snapshot.id]);
+        let visit_line = |line: &[u8]| {
+            if let Some((path, bytes)) = output::parse_file(line) {
+                visit(&path, bytes);
+            }
+        };
+        let ended = self.run(&call, visit_line).await?;
+        self.require_readable(&ended)
+    }
+
     /// Reads the first `bytes_max` bytes of a file in a snapshot.
     pub(super) async fn read(&self, snapshot: &Contents, path: &str, bytes_max: usize) -> Result<Vec<u8>, BackupError> {
         let call = Call::new(WorkKind::Brief, &["dump", "--quiet", "--no-lock", &snapshot.id, path]);

@@ -3,7 +3,8 @@
 use std::{fs, os::unix::fs::MetadataExt as _};
 
 use postroad_test_support::{
-    data_hosts::{DATA, DataHosts, await_restore_point},
+    backups::Storage,
+    data_hosts::{DATA, DataHosts, await_restore_point, problem},
     engines::{
         EngineEnv,
         engine::{Product, Setup},
@@ -75,4 +76,26 @@ fn assert_copy_is_continued(release: Release) {
     let earlier = await_restore_point(fleet.hosts(), "app", "earlier-copy");
     fleet.hosts().cli(0, &format!("workload restore app --at {earlier} --yes")).done();
     assert_eq!(note(FRA), "first");
+}
+
+#[test]
+fn first_backup_after_an_upgrade_detects_an_emptied_directory() {
+    let Some(mut fleet) = DataHosts::without_nodes(1) else { return };
+    fleet.bed.hosts.programs.fill(Release::PREVIOUS.program());
+    fleet.bed.start_fleet();
+    let Some(storage) = Storage::directory(fleet.hosts()) else { return };
+    let program = fleet.program("app", "#!/bin/sh\nexec sleep 600\n");
+    fs::write(fleet.create_data(0).join("large"), vec![7; 2_000_000]).unwrap();
+    fleet.bed.engine(0).run("mkdir /srv/uploads; echo text >/srv/uploads/note");
+    let options = "--data-in /srv/uploads --on ams-1 --max-pause 10";
+    fleet.hosts().cli(0, &format!("workload add app --run {program} --data-in {DATA} {options}")).done();
+    fleet.hosts().cli(0, &storage.set_line()).done();
+
+    switch(&mut fleet.bed.hosts, 0, Release::This);
+    fleet.hosts().until(0, "node raise-level --yes", |_| true);
+    fleet.bed.engine(0).run("rm /srv/uploads/note");
+    fleet.hosts().cli(0, "backups run app");
+    let status = fleet.hosts().until(0, "status", |status| problem(status, "WORKLOAD_DATA_DELETED").is_some());
+    let alert = problem(&status, "WORKLOAD_DATA_DELETED").unwrap().to_string();
+    assert!(alert.contains("/srv/uploads shrank from 5 B in 1 file"), "{alert}");
 }

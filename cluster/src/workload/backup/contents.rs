@@ -49,6 +49,8 @@ pub struct Contents {
     pub stray_links: Vec<StrayLink>,
     /// The run of the previous backup, as recorded on the host's own disk.
     pub previous_run: Option<Version>,
+    /// The sizes in the previous backup, if that backup was made below format level 5. They have no identities.
+    pub previous_roots: Vec<RootSize>,
 }
 
 /// A backup that later backups are compared with.
@@ -155,6 +157,11 @@ impl Contents {
         self.roots.iter().find(|size| size.root == *root)
     }
 
+    /// Removes the sizes of the previous backup, and returns them as that backup's contents.
+    pub(in crate::workload) fn take_previous(&mut self) -> Self {
+        Self { roots: core::mem::take(&mut self.previous_roots), ..Self::default() }
+    }
+
     /// Limits the size of a host's report, and drops anything that is not about the workload's roots.
     pub(in crate::workload) fn sanitized(self, roots: &[DataRoot]) -> Self {
         let sizes = roots.iter().filter_map(|root| self.size_of(root).cloned()).collect();
@@ -164,7 +171,7 @@ impl Contents {
             target: cleaned(&link.target, LINK_BYTES_MAX),
             root: link.root,
         });
-        Self { roots: sizes, stray_links: stray_links.collect(), previous_run: self.previous_run }
+        Self { roots: sizes, stray_links: stray_links.collect(), previous_run: self.previous_run, ..Self::default() }
     }
 }
 
@@ -231,7 +238,7 @@ mod tests {
                 size.add_file(path, *bytes);
             }
         }
-        let contents = Contents { roots: vec![size], stray_links: Vec::new(), previous_run: Some(Version(5)) };
+        let contents = Contents { roots: vec![size], previous_run: Some(Version(5)), ..Contents::default() };
         Baseline { snapshot: "0123abcd".to_owned(), taken: WallTime(0), run: Version(5), node: NodeId(1), contents }
     }
 

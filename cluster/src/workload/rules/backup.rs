@@ -262,10 +262,11 @@ fn compare_contents(
     known: &mut WorkloadRecord,
     entry: Entry,
     ended: Attempt,
-    contents: Contents,
+    mut contents: Contents,
     previous: Option<LastBackup>,
 ) {
     let Some(LastBackup { made, .. }) = known.backups.log.last.clone() else { return };
+    let previous_contents = contents.take_previous().sanitized(&known.data_roots());
     let contents = contents.sanitized(&known.data_roots());
     let new = Baseline { snapshot: made.snapshot, taken: made.taken, run: ended.version, node: ended.node, contents };
     let earlier = known.backups.baseline.replace(new.clone());
@@ -285,15 +286,18 @@ fn compare_contents(
         known.backups.held = loss.map(|loss| HeldBackup { backup: earlier, since: entry.at, loss });
     } else if let Some(LastBackup { made: old, node, .. }) = previous
         && known.has_data()
-        && new.contents.total().files == 0
-        && made.bytes.saturating_mul(2) < old.bytes
     {
-        // The previous backup was made before format level 5, so only its size is known.
-        let before = Totals { files: 0, bytes: old.bytes };
-        let loss = DataLoss::Shrunk { root: None, before, after: Totals::default() };
-        let contents = Contents::default();
-        let backup = Baseline { snapshot: old.snapshot, taken: old.taken, run: Version(0), node, contents };
-        known.backups.held = Some(HeldBackup { backup, since: entry.at, loss });
+        // The previous backup was made before format level 5, so the host has measured it from its file list.
+        let mut backup =
+            Baseline { snapshot: old.snapshot, taken: old.taken, run: Version(0), node, contents: previous_contents };
+        let mut loss = new.loss_since(&backup, false);
+        // If that failed or the roots were renamed, only the snapshot's size is known.
+        if loss.is_none() && new.contents.total().files == 0 && made.bytes.saturating_mul(2) < old.bytes {
+            let before = Totals { files: 0, bytes: old.bytes };
+            loss = Some(DataLoss::Shrunk { root: None, before, after: Totals::default() });
+            backup.contents = Contents::default();
+        }
+        known.backups.held = loss.map(|loss| HeldBackup { backup, since: entry.at, loss });
     }
 }
 

@@ -289,6 +289,31 @@ fn empty_backup_puts_a_hold_on_a_backup_from_before_level_5() {
 }
 
 #[test]
+fn backup_from_before_level_5_is_measured_once_and_compared() {
+    let needs_baseline =
+        |fixture: &Fixture| fixture.archivist_view(A).unwrap().repository.unwrap().maintenance.unwrap().needs_baseline;
+    for (files, expected) in [(2, Some("aaaaaaaa")), (150, None)] {
+        let (mut fixture, run) = backing_up();
+        let old = MadeBackup { snapshot: "aaaaaaaa".to_owned(), ..MadeBackup::default() };
+        advance(&mut fixture, BackupStep::Ended { run, result: Ok(old) });
+        let run = begin(&mut fixture);
+        assert!(needs_baseline(&fixture));
+
+        let root = fixture.record().data_roots().remove(0);
+        let sizes = |files: u64| {
+            let totals = Totals { files, bytes: files << 10 };
+            vec![RootSize { all: totals, lasting: totals, ..RootSize::empty(root.clone()) }]
+        };
+        let contents = Contents { roots: sizes(files), previous_roots: sizes(150), ..Contents::default() };
+        let new =
+            MadeBackup { snapshot: "bbbbbbbb".to_owned(), contents: Some(Box::new(contents)), ..MadeBackup::default() };
+        advance(&mut fixture, BackupStep::Ended { run, result: Ok(new) });
+        assert_eq!(held_snapshot(&fixture).as_deref(), expected);
+        assert!(!needs_baseline(&fixture));
+    }
+}
+
+#[test]
 fn a_backup_is_due_as_soon_as_a_clock_that_was_ahead_is_reset() {
     let (mut fixture, run) = backing_up();
     let now = fixture.state.time;

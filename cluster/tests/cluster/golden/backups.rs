@@ -166,7 +166,7 @@ fn check_level_5(golden: &mut Golden) {
     let level = Level(5);
     let totals = Totals { files: 4, bytes: 9 };
     let size = RootSize { root: root(), all: totals, lasting: Totals { files: 3, bytes: 7 }, identity: 11 };
-    let contents = Contents { roots: vec![size], stray_links: Vec::new(), previous_run: Some(Version(7)) };
+    let contents = Contents { roots: vec![size], previous_run: Some(Version(7)), ..Contents::default() };
     let damage = Damage {
         reason: "a pack does not exist".to_owned(),
         incomplete: vec!["0123abcd".to_owned()],

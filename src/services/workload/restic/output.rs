@@ -135,6 +135,15 @@ struct Entry {
     size: Option<u64>,
 }
 
+/// Returns the path and size in a line of `ls` output, unless it describes a directory or the snapshot itself.
+pub(super) fn parse_file(line: &[u8]) -> Option<(String, u64)> {
+    let Entry { path, kind, size, .. } = serde_json::from_slice(line).ok()?;
+    if kind? == "dir" {
+        return None;
+    }
+    Some((path?, size.unwrap_or(0)))
+}
+
 /// Collects and validates the output of `ls`.
 ///
 /// restic rejects names that escape their directory. However, a forged snapshot can contain a symbolic link and another
