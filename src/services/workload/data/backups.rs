@@ -2,12 +2,16 @@
 //!
 //! - `upload`, `download`: store a workload's files in a snapshot, and retrieve them
 //! - `survey`: measures the files of a backup
+//! - `previous`: measures a backup from before format level 5
 //! - `manifest`: the metadata file in each snapshot
+//! - `account`: maps the owner of restored files to this host's IDs
 //! - `location`: the requirements for a directory that holds backups
 
+mod account;
 mod download;
 mod location;
 mod manifest;
+mod previous;
 mod survey;
 mod upload;
 

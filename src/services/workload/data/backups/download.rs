@@ -32,6 +32,7 @@ use postroad_host::{output::format::bytes, system::files::SystemFiles};
 use tokio::time::sleep;
 
 use super::{
+    account::ProcessAccount,
     location::Purpose,
     manifest::{self, Manifest, damaged},
     on_own_disk,
@@ -74,8 +75,9 @@ fn read_manifest(top: &Path) -> Result<Manifest, BackupError> {
     Manifest::parse(&text)
 }
 
-/// Returns all roots of the snapshot at `top`, with their paths. The directory that holds the images counts as a root.
-fn find_all_roots(top: &Path) -> Result<(Vec<DataRoot>, Vec<PathBuf>), BackupError> {
+/// Reads the manifest under `top`, and returns it with the paths of all its roots. The directory that holds the images
+/// is added as a root.
+fn find_all_roots(top: &Path) -> Result<(Manifest, Vec<PathBuf>), BackupError> {
     let mut manifest = read_manifest(top)?;
     if !manifest.images.is_empty() {
         manifest.add_root(&DataRoot::of_path(manifest::DIRECTORY), manifest::DIRECTORY);
@@ -89,7 +91,7 @@ fn find_all_roots(top: &Path) -> Result<(Vec<DataRoot>, Vec<PathBuf>), BackupErr
         return Err(damaged("lists volumes or directories that Postroad could not have written"));
     }
     let paths = paths_of(top, &manifest, &roots, top)?;
-    Ok((roots, paths))
+    Ok((manifest, paths))
 }
 
 /// Reads the manifest under `top`, and returns it with the path of each root. A root that is not in the manifest gets
@@ -115,6 +117,14 @@ fn paths_of(
         paths.push(path.ok_or_else(|| damaged(&format!("does not contain {root} at the path in its manifest")))?);
     }
     Ok(paths)
+}
+
+/// Gives the downloaded roots at `paths` the IDs that the workload's user has on this host.
+async fn map_account(old: Option<ProcessAccount>, data: &DataRequest, paths: &[PathBuf]) -> Result<(), BackupError> {
+    let Some(old) = old else { return Ok(()) };
+    let program = data.program.clone();
+    let paths = paths.to_vec();
+    on_own_disk(move || ProcessAccount::find(&program).map_or(Ok(()), |new| new.take_files_of(&old, &paths))).await
 }
 
 async fn available_bytes(scratch: &Scratch) -> Result<u64, BackupError> {
@@ -217,7 +227,9 @@ impl SystemData {
         places.push(DataRoot::of_path(target));
         let scratch = self.restore_to_scratch(repository, snapshot, workload, &places).await?;
         let top = scratch.files();
-        let (roots, paths) = on_own_disk(move || Ok(find_all_roots(&top))).await??;
+        let (manifest, paths) = on_own_disk(move || Ok(find_all_roots(&top))).await??;
+        let roots = manifest.roots();
+        map_account(manifest.account, data, &paths).await?;
         Ok(Download { files: self.open_download(workload, roots.clone(), paths).await?, roots })
     }
 
@@ -233,6 +245,7 @@ impl SystemData {
         let roots = data.roots.clone();
         let placeholder = self.own_path(MISSING_PLACEHOLDER);
         let (manifest, paths) = on_own_disk(move || Ok(find_roots(&searched, &roots, &placeholder))).await??;
+        map_account(manifest.account, &data, &paths).await?;
         for image in manifest.images {
             let Err(reason) = self.import_image(&image, &top).await else { continue };
             let image = printable(&image.reference).into_owned();

@@ -11,6 +11,7 @@ use postroad_cluster::workload::{
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
+use super::account::ProcessAccount;
 use crate::workload::restic::failure;
 
 /// The top-level directory of a snapshot that holds the manifest and the images.
@@ -30,6 +31,9 @@ pub(super) struct Manifest {
     pub(super) images: Vec<PinnedImage>,
     /// The disk space that the files and images use, excluding holes.
     pub(super) stored_bytes: u64,
+    /// The account that the workload's process ran as. Release 0.4.0 does not record it, and ignores it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) account: Option<ProcessAccount>,
 }
 
 #[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -69,7 +73,7 @@ pub(super) fn damaged(reason: &str) -> BackupError {
 
 impl Manifest {
     pub(super) const fn new() -> Self {
-        Self { format: FORMAT, roots: Vec::new(), images: Vec::new(), stored_bytes: 0 }
+        Self { format: FORMAT, roots: Vec::new(), images: Vec::new(), stored_bytes: 0, account: None }
     }
 
     pub(super) fn add_root(&mut self, root: &DataRoot, at: &str) {

@@ -24,9 +24,11 @@ use postroad_cluster::{
 use postroad_copier::Error;
 
 use super::{
+    account::ProcessAccount,
     location::{self, Purpose},
     manifest::{self, Manifest},
     on_own_disk, on_share,
+    previous::measure_snapshot,
     survey::{Survey, read_last_run, write_last_run},
 };
 use crate::workload::{
@@ -141,8 +143,10 @@ impl SystemData {
         // `join` leaves an absolute path unchanged.
         let measured: Vec<PathBuf> = paths.iter().map(|path| scratch.files().join(path)).collect();
         let last_run = self.node.join(LAST_RUNS).join(data.workload.as_str());
-        let Survey { contents, stored_bytes } = survey(data.clone(), measured, originals, last_run.clone()).await?;
+        let Survey { mut contents, stored_bytes } = survey(data.clone(), measured, originals, last_run.clone()).await?;
         manifest.stored_bytes = stored_bytes;
+        let program = data.program.clone();
+        manifest.account = on_own_disk(move || Ok(ProcessAccount::find(&program))).await?;
         let written = scratch.clone();
         on_own_disk(move || fs::write(written.files().join(manifest::FILE), serde_json::to_vec_pretty(&manifest)?))
             .await?;
@@ -161,6 +165,16 @@ impl SystemData {
         let mut backup = restic.back_up(&scratch.files(), &paths, content.taken, &tags, work_kind).await?;
         let run = content.run;
         on_own_disk(move || write_last_run(&last_run, run)).await?;
+        if let Some(previous) = &content.unmeasured
+            && !has_only_images
+        {
+            match measure_snapshot(&restic, previous, &data.roots).await {
+                Ok(sizes) => contents.previous_roots = sizes,
+                Err(BackupError { reason, .. }) => {
+                    tracing::warn!(workload = %data.workload, reason, "could not measure the previous backup");
+                }
+            }
+        }
         backup.warning = warning;
         backup.contents = Some(Box::new(contents));
         Ok(backup)
