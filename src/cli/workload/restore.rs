@@ -63,7 +63,7 @@ impl Restore {
         };
         if let Some(Selector::At(time)) = when {
             let progress = ProgressOutput::new(context.style, context.global.json);
-            progress.line(format!("Looking for the latest restore point at or before {}", date(time)));
+            progress.line(format!("Looking for the latest restore point at or before {}", when::exact_date(time)));
         }
         let client = context.client()?;
         let response = present::settled_workload(&client, &self.workload)?;

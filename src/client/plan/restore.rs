@@ -1,6 +1,8 @@
 //! Lists a workload's backups, and follows a restore until it finishes. A restore is recorded in the cluster's log, so
 //! it depends on neither this client nor the current leader.
 
+pub mod trial;
+
 use std::time::{Duration, Instant};
 
 use postroad_api::{

@@ -3,7 +3,7 @@
 use std::{
     fs,
     io::Write as _,
-    os::unix::fs::PermissionsExt as _,
+    os::unix::fs::{MetadataExt as _, PermissionsExt as _, chown},
     path::Path,
     process::{Command, Stdio},
 };
@@ -41,7 +41,9 @@ impl BackedUp {
         let storage = Storage::directory(hosts)?;
         let run = fleet.program("app", APP);
         fs::write(fleet.create_data(owner).join("ledger"), "backed up").unwrap();
-        hosts.cli(0, &format!("workload add app --run {run} --data-in {DATA} {nodes} --max-pause 10")).done();
+        hosts
+            .cli(0, &format!("workload add app --run {run} --data-in {DATA} {nodes} --max-pause 10 --prove-after 1"))
+            .done();
         hosts.cli(0, "backups run").failed(3, "BACKUPS_OFF");
         let relative = format!("backups set backups --key-file {}", storage.key_file.display());
         hosts.cli(0, &relative).failed(3, "BACKUP_LOCATION_INVALID");
@@ -160,6 +162,50 @@ fn single_host_restores_backup_and_undoes_restore() {
     hosts.cli(0, "backups disable").done();
     assert!(hosts.cli(0, "backups").done()["location"].is_null());
     assert!(Path::new(&env.storage.location).join("workload-app/config").exists());
+}
+
+#[test]
+fn restore_fails_if_the_program_keeps_exiting_on_the_restored_data() {
+    let Some(env) = BackedUp::on_one_host() else { return };
+    let hosts = env.fleet.hosts();
+    env.change_ledger();
+    let panics = "if grep -q backed /srv/data/ledger; then sleep 3; echo PANIC; exit 1; fi";
+    env.fleet.program("app", &format!("#!/bin/sh\n{panics}\nexec sleep 1000\n"));
+    hosts.cli(0, "workload set app --prove-after 5").done();
+
+    let restore = hosts.cli(0, "workload restore app --at latest --yes");
+    let result = &restore.json["data"];
+    assert!(restore.exit == 1 && result["outcome"] == "failed" && result["down_ms"].is_null(), "{}", restore.text);
+    assert!(result["output"].to_string().contains("PANIC"), "{}", restore.text);
+    hosts.cli(0, "workload restore app --undo --yes").done();
+    assert_eq!(env.ledger(), "a mistake");
+}
+
+#[test]
+fn restored_files_get_the_current_ids_of_the_workloads_user() {
+    let Some(fleet) = DataHosts::start_with(1) else { return };
+    let hosts = fleet.hosts();
+    let Some(storage) = Storage::directory(hosts) else { return };
+    let host = fleet.bed.engine(0);
+    let number_user = |id: u32| {
+        let users = format!("root:x:0:0::/root:/bin/sh\nledger:x:{id}:{id}::/:/bin/sh\n");
+        fs::write(host.path("srv/passwd"), users).unwrap();
+    };
+    number_user(4_101);
+    // The host has its own mount namespace.
+    host.run("mount --bind /srv/passwd /etc/passwd");
+    let ledger = fleet.create_data(0).join("ledger");
+    fs::write(&ledger, "backed up").unwrap();
+    chown(&ledger, Some(4_101), Some(4_101)).unwrap();
+    let run = fleet.program("app", "#!/bin/sh\nexec sleep 1000\n");
+    let options = "--user ledger --on ams-1 --max-pause 10 --prove-after 1";
+    hosts.cli(0, &format!("workload add app --run {run} --data-in {DATA} {options}")).done();
+    hosts.cli(0, &storage.set_line()).done();
+
+    number_user(4_120);
+    hosts.cli(0, "workload restore app --at latest --yes").done();
+    let restored = fs::metadata(&ledger).unwrap();
+    assert_eq!((restored.uid(), restored.gid()), (4_120, 4_120));
 }
 
 #[test]

@@ -11,7 +11,7 @@ const PAR: usize = 2;
 const APP: &str = "#!/bin/sh\necho started >>/srv/starts\nexec sleep 1000\n";
 
 fn add_line() -> String {
-    let options = "--on fra-1 --on par-1 --failover fast --copy-every 2 --max-pause 10";
+    let options = "--on fra-1 --on par-1 --failover fast --copy-every 2 --max-pause 10 --prove-after 1";
     format!("workload add app --run /srv/app --data-in {DATA} {options}")
 }
 

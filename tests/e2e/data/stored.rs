@@ -36,7 +36,8 @@ fn restore_from(archive: &Path) {
     let pages = fleet.data(0).with_file_name("pages");
     fs::create_dir(&pages).unwrap();
     let program = fleet.program("wiki", "#!/bin/sh\nexec sleep 1000\n");
-    hosts.cli(0, &format!("workload add wiki --run {program} --data-in /srv/pages --on ams-1 --max-pause 10")).done();
+    let options = "--on ams-1 --max-pause 10 --prove-after 1";
+    hosts.cli(0, &format!("workload add wiki --run {program} --data-in /srv/pages {options}")).done();
     let backup = await_restore_point(hosts, "wiki", "backup");
     hosts.cli(0, &format!("workload restore wiki --at {backup} --yes")).done();
     assert_eq!(fs::read_to_string(pages.join("home")).unwrap(), "Welcome\n");

@@ -10,8 +10,12 @@ use postroad_client::plan::{
     goal::Goal,
     outcome::Outcome,
     present,
-    restore::{self, Followed},
+    restore::{
+        self, Followed,
+        trial::{self, Watched},
+    },
     rollout::Progress,
+    wait::Waited,
 };
 use postroad_cluster::{id::Name, printable::printable};
 use postroad_host::output::progress::ProgressOutput;
@@ -19,7 +23,12 @@ use serde_json::json;
 
 use crate::cli::{
     Context, read,
-    workload::{change::with_wait_outcome, follow::interrupt::Interrupt, text, wait::wait},
+    workload::{
+        change::with_wait_outcome,
+        follow::interrupt::Interrupt,
+        text,
+        wait::{self, wait},
+    },
 };
 
 fn continuation_hint(name: &Name, what: &str) -> String {
@@ -78,7 +87,7 @@ fn step(workload: &Workload, id: u64) -> Option<String> {
 }
 
 fn build_result(context: &Context, followed: Followed, before: &WorkloadStatus) -> Result<Output, Failure> {
-    let Followed { outcome, view, ended, gap } = followed;
+    let Followed { outcome, view, ended, mut gap } = followed;
     let name = &before.name;
     let (Some(ended), Some(status)) = (ended, &view.workload.status) else {
         let human = match outcome {
@@ -106,13 +115,55 @@ fn build_result(context: &Context, followed: Followed, before: &WorkloadStatus) 
     } else {
         Output { human: text::state(&view.workload), ..view.answer.clone() }
     };
+    let mut trial_outcome = None;
+    if outcome == Outcome::Done && ended.was_writing && status.is_wanted() && output.exit.is_none() {
+        let watched = watch_replica(context, &view.workload, output.clone())?;
+        if watched.was_interrupted {
+            gap = None;
+        }
+        if watched.outcome != Outcome::Done {
+            trial_outcome = Some(watched.outcome);
+            output = describe_failed_trial(context, before, watched)?;
+        }
+    }
+    let is_working = output.exit.is_none();
+    let gap = gap.filter(|_| is_working);
     lines.push(output.human.clone());
     lines.extend(gap.map(|gap| format!("Downtime was at most {:.1} s", gap.as_secs_f64())));
-    lines.extend(describe_leftovers(status, &ended));
+    lines.extend(describe_leftovers(status, &ended, is_working));
     output.human = lines.join("\n");
     output.data["down_ms"] = json!(gap.map(|gap| gap.as_millis() as u64));
-    let has_failed = outcome == Outcome::Failed || missing_images.is_some();
-    Ok(if has_failed { Outcome::Failed.mark(output) } else { with_wait_outcome(output) })
+    if outcome == Outcome::Failed || missing_images.is_some() {
+        return Ok(Outcome::Failed.mark(output));
+    }
+    Ok(match trial_outcome {
+        Some(outcome) => outcome.mark(output),
+        None => with_wait_outcome(output),
+    })
+}
+
+/// Waits for the trial of the replica that `running` shows.
+fn watch_replica(context: &Context, workload: &Workload, running: Output) -> Result<Watched, Failure> {
+    let seconds = trial::period(workload).as_secs();
+    let progress = ProgressOutput::new(context.style, context.global.json);
+    progress.line(format!("checking that {} stays healthy for {seconds} s", workload.name));
+    trial::watch(&context.client()?, running)
+}
+
+/// Reports the workload's state and last output after a trial that it did not pass.
+fn describe_failed_trial(context: &Context, before: &WorkloadStatus, watched: Watched) -> Result<Output, Failure> {
+    let name = &before.name;
+    let Watched { outcome, view, .. } = watched;
+    if outcome != Outcome::Failed {
+        let human = format!(
+            "{name} was not observed working with the restored data. Check its state: postroad workload show {name}"
+        );
+        return Ok(outcome.mark(Output { human, ..view.answer }));
+    }
+    let waited = Waited { is_reached: false, workload: view.workload, answer: view.answer };
+    let output = wait::build_result(context, name, Some(before), waited)?;
+    let human = format!("{name} started with the restored data, but keeps failing\n{}", output.human);
+    Ok(Output { human, ..output })
 }
 
 /// Explains what to do if the current revision's images are lost. `target` is the revision that wrote the restored
@@ -126,8 +177,9 @@ fn image_advice(name: &Name, target: Option<u32>) -> String {
     }
 }
 
-/// Describes what a finished restore leaves behind.
-fn describe_leftovers(status: &WorkloadStatus, ended: &RestoreOutcomeStatus) -> Vec<String> {
+/// Describes what a finished restore leaves behind. Unless the workload `is_working`, the replaced files may be the
+/// only usable data, so deleting them is not suggested.
+fn describe_leftovers(status: &WorkloadStatus, ended: &RestoreOutcomeStatus, is_working: bool) -> Vec<String> {
     let name = &status.name;
     let node = &ended.node;
     let mut lines = Vec::new();
@@ -151,9 +203,12 @@ fn describe_leftovers(status: &WorkloadStatus, ended: &RestoreOutcomeStatus) -> 
     }
     if ended.was_writing && RestorePoints::of_copies(status).choose(&Selector::Undo).is_ok() {
         lines.push(format!("To undo: postroad workload restore {name} --undo"));
-        lines.push(format!(
-            "The replaced files still use disk space on {node}. To delete them: postroad workload data {name} --release"
-        ));
+        if is_working {
+            lines.push(format!(
+                "The replaced files still use disk space on {node}. After you have checked the data, delete them: \
+                 postroad workload data {name} --release"
+            ));
+        }
     }
     lines
 }
@@ -182,7 +237,7 @@ pub(super) fn cancel(context: &Context, name: &Name) -> Result<Output, Failure> 
         return Ok(Outcome::Done.mark(Output { human, ..output }));
     };
     let mut lines = vec![format!("workload {name}: {}", ended.summary())];
-    lines.extend(describe_leftovers(status, ended));
+    lines.extend(describe_leftovers(status, ended, output.exit.is_none()));
     if starts_again {
         lines.push(output.human.clone());
     }
@@ -201,7 +256,7 @@ mod tests {
             (
                 json!({ "was_writing": true }),
                 &replaced,
-                &["shop --undo", "on a. To delete them: postroad workload data shop"][..],
+                &["shop --undo", "delete them: postroad workload data shop"][..],
             ),
             (json!({ "was_writing": true, "untouched": ["/srv/b"] }), &json!([]), &["left untouched: /srv/b"]),
             (json!({ "directory": "/srv/restored" }), &replaced, &[]),
@@ -213,7 +268,9 @@ mod tests {
                 "voters": [], "kept_copies": copies,
             });
             let ended = RestoreOutcomeStatus { node: "a".to_owned(), ..serde_json::from_value(ended).unwrap() };
-            let lines = describe_leftovers(&serde_json::from_value(status).unwrap(), &ended);
+            let status: WorkloadStatus = serde_json::from_value(status).unwrap();
+            assert!(!describe_leftovers(&status, &ended, false).concat().contains("--release"));
+            let lines = describe_leftovers(&status, &ended, true);
             assert_eq!(lines.len(), expected.len(), "{lines:?}");
             assert!(lines.iter().zip(expected).all(|(line, part)| line.contains(part)), "{lines:?}");
         }

@@ -94,6 +94,13 @@ pub(super) fn date(time: WallTime) -> String {
     format!("{} {:02}:{:02}:{:02} UTC", time.date(), time.hour(), time.minute(), time.second())
 }
 
+/// Like [`date`], but shows the milliseconds instead of rounding them up.
+pub(super) fn exact_date(time: WallTime) -> String {
+    let milliseconds = time.0 % 1_000;
+    let whole = date(WallTime(time.0 - milliseconds));
+    if milliseconds == 0 { whole } else { whole.replace(" UTC", &format!(".{milliseconds:03} UTC")) }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -154,5 +161,11 @@ mod tests {
         assert_eq!(shown, "1970-01-02 00:00:01 UTC");
         assert_eq!(parse(&shown, NOW), Ok(Selector::At(WallTime(DAY + 1_000))));
         assert_eq!(date(WallTime(u64::MAX)), "an invalid time");
+    }
+
+    #[test]
+    fn requested_time_is_shown_without_rounding() {
+        assert_eq!(exact_date(WallTime(DAY + 40)), "1970-01-02 00:00:00.040 UTC");
+        assert_eq!(exact_date(WallTime(DAY)), "1970-01-02 00:00:00 UTC");
     }
 }
