@@ -191,8 +191,27 @@ fn reject_location(node: &str, location: &str, error: &BackupError) -> Failure {
         BackupCause::WrongPassword => {
             "The backups at that location use a different key. Provide that key file, or choose another location"
         }
+        // restic accepts this form, but with a host where the AWS CLI expects the bucket.
+        BackupCause::Unreachable if location.starts_with("s3://") => {
+            "The name after s3:// is used as a host, not as a bucket. For a bucket on AWS, use \
+             s3:https://s3.REGION.amazonaws.com/BUCKET/PATH"
+        }
         _ => "Check the location and its variables, and run the command again",
     };
     let failure = Failure::from(Refusal::new(code::BACKUP_REPOSITORY, message, hint));
     failure.details(json!({ "cause": BackupFault::from(error.cause) }))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn unreachable_location_in_the_form_of_the_aws_cli_gets_the_form_for_restic() {
+        let error = BackupError::new(BackupCause::Unreachable, "no such host");
+        for (location, has_hint) in [("s3://bucket/path", true), ("s3:https://s3.test/bucket", false)] {
+            let failure = reject_location("ams-1", location, &error);
+            assert_eq!(failure.hint.unwrap().contains("not as a bucket"), has_hint, "{location}");
+        }
+    }
 }
