@@ -164,6 +164,23 @@ pub fn latest_for_recovery(snapshots: Vec<Snapshot>, fingerprint: &str, now: Wal
     chosen
 }
 
+/// Returns the last snapshot of each authority that may have replaced the authority with this fingerprint. `last` is
+/// the result of [`latest_for_recovery`].
+///
+/// A new authority always starts with a restore, after the cluster with the old authority has stopped making backups.
+#[doc(hidden)]
+#[must_use]
+pub fn possible_successors(snapshots: &[Snapshot], fingerprint: &str, last: &Snapshot, now: WallTime) -> Vec<Snapshot> {
+    let own = ClusterId::new(fingerprint, WallTime(0));
+    let mut first_restores: BTreeMap<&str, WallTime> = BTreeMap::new();
+    for cluster in snapshots.iter().filter_map(|snapshot| snapshot.cluster.as_ref()) {
+        let first = first_restores.entry(cluster.authority.as_str()).or_insert(cluster.restored);
+        *first = cluster.restored.min(*first);
+    }
+    first_restores.retain(|authority, restored| *authority != own.authority && last.taken <= *restored);
+    first_restores.keys().filter_map(|authority| latest_for_recovery(snapshots.to_vec(), authority, now)).collect()
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -223,5 +240,22 @@ mod tests {
         recovered.extend([snapshot("aa-70", 75), snapshot("aa-25", 80)]);
         assert_eq!(chosen(recovered, "aa").as_deref(), Some("75"));
         assert_eq!(chosen(vec![snapshot("bb-0", 60)], "aa"), None);
+    }
+
+    #[test]
+    fn only_an_authority_that_started_after_the_last_backup_may_have_replaced_ours() {
+        for (what, later, expected) in [
+            ("a new authority", &[("cc-45", 50), ("cc-45", 70)][..], "70"),
+            ("a new authority, and then a recovery", &[("cc-45", 50), ("cc-55", 70)], "70"),
+            ("a rehearsal that production outlived", &[("cc-35", 70)], ""),
+            ("a restore with the same authority", &[("aa-45", 50)], ""),
+            ("an unrelated cluster that was restored", &[("bb-65", 70)], ""),
+        ] {
+            let mut snapshots = shared_repository();
+            snapshots.extend(later.iter().map(|(cluster, taken)| snapshot(cluster, *taken)));
+            let found = possible_successors(&snapshots, "aa", &snapshot("aa-0", 40), NOW);
+            let ids: Vec<&str> = found.iter().map(|snapshot| snapshot.id.as_str()).collect();
+            assert_eq!(ids.join(" "), expected, "{what}");
+        }
     }
 }
