@@ -3,6 +3,7 @@
 use postroad_api::status::{problem::Problem, workload::backup::BackupFault};
 use postroad_cluster::{
     id::SecretKeyId,
+    relays::drain::Drain,
     sealed::{Ciphertext, Sealed},
     workload::{
         archivist::view::{ArchivistReport, DroppedCopies, KeptCopy, KeptKind, RestoreSpace},
@@ -247,4 +248,16 @@ fn failed_backup_shows_its_cause_and_a_hint() {
     let problem = with_code(&problems, "BACKUP_FAILED").expect("the failure should be reported");
     assert_eq!(problem.message, "the backup of workload api failed on n2: restic is missing");
     assert_eq!(problem.hint, "Install restic on n2, and try again: postroad backups run api");
+}
+
+#[test]
+fn removed_voter_names_the_drained_relay_that_could_replace_it() {
+    let mut state = with_standby();
+    let replacement = state.nodes.remove(&NodeId(3)).expect("node 3 is a member");
+    state.nodes.insert(NodeId(4), NodeRecord { drain: Some(Drain::new(Version(2), NOW)), ..replacement });
+    let mut all = reports(Vec::new());
+    all.remove(&NodeId(3));
+    let (status, _) = status_and_problems(state, all);
+    let obstacle = status.voters[2].obstacle.as_deref().expect("the voter is missing");
+    assert!(obstacle.ends_with("postroad relay resume node-3"), "{obstacle}");
 }

@@ -27,6 +27,7 @@ impl WorkloadStatus {
         last.was_writing
             && can_start
             && !is_stuck
+            && self.blocking_drain().is_none()
             && now.since(last.ended) <= REPLACED_WITHIN
             && self.last_failure().is_none_or(|at| at < last.ended)
     }
@@ -202,11 +203,16 @@ mod tests {
         let writing = json!({ "moment": "m", "node": "a", "is_writing": true, "waits_for": "x" });
         let ended = |ago: u64| json!({ "moment": "m", "node": "a", "was_writing": true, "ended": NOW.0 - ago });
         let half = json!([{ "node": "a", "is_half_restored": true, "failure": "the disk is full" }]);
+        let drained = json!({
+            "last_restore": ended(2_000), "available_mode": true, "voters": [],
+            "candidates": [{ "node": "a", "obstacle": "it is drained", "is_drained": true }],
+        });
         for (more, is_planned, expected) in [
             (json!({ "restore": writing }), true, "its data is being restored from restore point m: x"),
             (json!({ "restore": writing, "silent_hosts": ["a"] }), false, "its data is being restored"),
             (json!({ "restore": { "node": "a" } }), false, "a node is about to start it"),
             (json!({ "last_restore": ended(2_000) }), true, "it is starting on a; its data was restored"),
+            (drained, false, "a: it is drained"),
             (json!({ "last_restore": ended(61_000) }), false, "a node is about to start it"),
             (json!({ "last_restore": ended(2_000), "cleanups": half }), false, "back; a reports: the disk is full"),
         ] {

@@ -76,6 +76,16 @@ impl<'a> OwnershipFacts<'a> {
         self.facts.is_heard(self.ownership.owner) && self.loss_reason().is_none()
     }
 
+    /// Whether the owner's container engine has failed and it has no healthy replica. Such an owner can neither start
+    /// the workload nor locate its volumes for a move, although the data may be intact.
+    pub(super) fn is_owner_engine_down(self) -> bool {
+        let Facts { planner, now, name, record } = self.facts;
+        let Some(report) = planner.current_report(now, self.ownership.owner) else { return false };
+        let health = report.conditions.get(name).and_then(|condition| condition.running.as_ref());
+        let is_healthy = health.is_some_and(|health| health.healthy_since.is_some());
+        record.has_containers() && report.engine_problem().is_some() && !is_healthy
+    }
+
     /// Whether a node was removed, is waiting for a replacement host, or has not reported in time.
     pub(super) fn is_unreachable(self, node: NodeId) -> bool {
         !self.facts.planner.has_host(node) || self.facts.silence(node) >= REPORT_LASTS
