@@ -157,6 +157,12 @@ impl ApiState {
         Ok(match task {
             Task::Describe(query) => engine_work(engine?.describe(query)),
             Task::ListRunning => engine_work(engine?.list_running()),
+            Task::AwaitRemoval { workload } => {
+                engine_work(engine?.projects().ok_or_else(no_engine)?.await_removal(workload))
+            }
+            Task::FindOutdated { networks, volumes } => {
+                engine_work(engine?.projects().ok_or_else(no_engine)?.find_outdated(networks, volumes))
+            }
             Task::FindImage { reference } => {
                 let finding = engine?.find_image(reference);
                 Box::pin(async move {

@@ -1,6 +1,6 @@
 //! JSON types for container engines, and for the jobs that a control node assigns to a host.
 
-use std::time::Duration;
+use std::{collections::BTreeMap, time::Duration};
 
 use postroad_cluster::{
     id::{Name, NodeId},
@@ -59,6 +59,14 @@ pub enum Task {
     /// The result contains a `ListedBackup` for each backup of the cluster state. The host must be a control node.
     #[doc(hidden)]
     ListClusterBackups,
+    /// Waits for the host to remove the containers and networks of a removed workload. The result is whether it did so
+    /// in time.
+    #[doc(hidden)]
+    AwaitRemoval { workload: Name },
+    /// The result lists those of the networks and volumes that already exist with other settings. Both maps are keyed
+    /// by name. A network has the settings from a definition, and a volume has its driver options.
+    #[doc(hidden)]
+    FindOutdated { networks: BTreeMap<String, Value>, volumes: BTreeMap<String, Value> },
 }
 
 impl Task {
@@ -70,7 +78,11 @@ impl Task {
     #[must_use]
     pub fn time_limit(&self) -> Duration {
         match self {
-            Self::Describe(_) | Self::FindImage { .. } | Self::ExportProject { .. } => Duration::from_mins(2),
+            Self::Describe(_)
+            | Self::FindImage { .. }
+            | Self::ExportProject { .. }
+            | Self::AwaitRemoval { .. }
+            | Self::FindOutdated { .. } => Duration::from_mins(2),
             // A user who has lost data is waiting for this, and may be able to continue with a copy instead.
             Self::ListBackups { .. } | Self::ListClusterBackups => Duration::from_mins(1),
             // This is a single engine call, and it holds up the listing for all hosts.

@@ -109,6 +109,9 @@ pub struct Filling {
     pub placed: Option<String>,
     /// The same as `placed`, if that command was an update.
     pub updated: Option<String>,
+    /// The files that a refill deletes unless its archive has them. Empty for a modified copy, from which nothing is
+    /// deleted. Release 0.4.0 did not report them.
+    pub files: BTreeSet<String>,
 }
 
 impl Filling {
