@@ -30,10 +30,12 @@ const RESPONSE_BYTES_MAX: usize = 64 << 10;
 /// Install, revoke or print an SSH key that can only deploy
 #[derive(Debug, Args)]
 #[command(after_help = "Example: postroad deploy-key ci.pub --workload shop --install\n\n\
-                        --install and --revoke edit ~/.ssh/authorized_keys for every SSH login in the context. They \
-                        fail if a host could not be updated or the context is missing a control node. After \
-                        --revoke, close the key's open SSH connections yourself. Without either flag, the command \
-                        prints the authorized_keys line.\n\n\
+                        --install and --revoke edit ~/.ssh/authorized_keys for every SSH login in the context. With \
+                        root access, --revoke also removes the key from the hosts' other accounts. The command fails \
+                        if a host could not be updated, or if the context is missing a control node. --revoke warns \
+                        about any other host or account that it could not check. After --revoke, close the key's \
+                        open SSH connections yourself. Without either flag, the command prints the authorized_keys \
+                        line.\n\n\
                         The key can deploy new versions of these workloads' images, follow a rollout, roll back and \
                         read logs. The images that it deploys have access to the workloads' secrets and data, so \
                         the key's holder can read those too.")]

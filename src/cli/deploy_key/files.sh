@@ -2,9 +2,12 @@
 # Reads or replaces the logged-in user's authorized_keys files, for `postroad deploy-key`.
 #   read                    prints "NAME VERSION BASE64" for each file that sshd reads by default
 #   write NAME VERSION SIZE replaces that version of a file with the input
+#   accounts TEXT           as root, prints "USER:HOME" for each account whose files may contain the text
 set -eu
 PATH=$PATH:/usr/sbin:/usr/bin:/sbin:/bin
 umask 077
+# The login's working directory may be inaccessible to another account.
+cd /
 # Always finish a step once it has started, even if the connection is lost.
 trap '' HUP INT PIPE
 new=
@@ -89,10 +92,32 @@ write_file() {
     sync "$directory" 2>/dev/null || sync
 }
 
+# Root cannot read every home directory on NFS. If in doubt, the account is listed, and reads its own files.
+may_contain() {
+    for directory in "$1" "$1/.ssh"; do
+        if [ -d "$directory" ] && [ ! -x "$directory" ]; then return 0; fi
+    done
+    for file in "$1/.ssh/authorized_keys" "$1/.ssh/authorized_keys2"; do
+        [ -f "$file" ] || continue
+        status=0
+        grep -qF -e "$2" "$file" 2>/dev/null || status=$?
+        [ "$status" = 1 ] || return 0
+    done
+    return 1
+}
+
+list_accounts() {
+    accounts=$(getent passwd) || fail "could not list the accounts"
+    printf '%s\n' "$accounts" | while IFS=: read -r user _ _ _ _ home _; do
+        if may_contain "$home" "$1"; then printf '%s:%s\n' "$user" "$home"; fi
+    done
+}
+
 # Start with a newline, because a login script may have printed an unterminated line.
 printf '\npostroad-begins\n'
 case $1 in
 read) read_files ;;
 write) write_file "$2" "$3" "$4" ;;
+accounts) list_accounts "$2" ;;
 esac
 echo postroad-ends

@@ -1,12 +1,12 @@
 //! Installs or revokes a deploy key on every host of the context.
 
-use postroad_api::endpoint;
+use postroad_api::{endpoint, types::Node};
 use postroad_client::ssh::Target;
 use postroad_cluster::id::{Name, Role};
 use postroad_host::output::errors::Failure;
 
 use super::{
-    files::{self, KeyFile},
+    files::{self, KeyFile, RunAs},
     lines::{self, Grant},
     own_keys,
     report::{HostReport, Outcome, Report},
@@ -28,7 +28,8 @@ pub(super) fn apply(context: &Context, key: &str, grant: Option<&Grant<'_>>) -> 
 
     // Contact hosts sequentially, because SSH may prompt for each. Read all hosts before changing any, because a key
     // that someone uses to log in to one host must not be restricted on any host.
-    let readings: Vec<Result<Vec<KeyFile>, Failure>> = targets.iter().map(files::read).collect();
+    let readings: Vec<Result<Vec<KeyFile>, Failure>> =
+        targets.iter().map(|target| files::read(target, RunAs::Login)).collect();
     let is_refused = grant.is_some() && readings.iter().flatten().any(|files| is_ordinary_key(files, key));
 
     let mut hosts = Vec::new();
@@ -48,7 +49,7 @@ pub(super) fn apply(context: &Context, key: &str, grant: Option<&Grant<'_>>) -> 
             // Keep even the key's deploy line. sshd uses the first match, so the unrestricted line would take over.
             Ok(files) if is_ordinary_key(&files, key) => Err(ordinary_key(grant.is_some())),
             Ok(_) if is_refused => Ok(Outcome::Skipped),
-            Ok(files) => edit(&target, &files, key, grant),
+            Ok(files) => edit(&target, RunAs::Login, &files, key, grant),
         };
         let saved_host = saved.iter().flat_map(|saved| &saved.hosts).find(|host| host.target == target);
         let node = match saved_host {
@@ -56,17 +57,53 @@ pub(super) fn apply(context: &Context, key: &str, grant: Option<&Grant<'_>>) -> 
             None if reachable.contains(&target) => ask_name(context, &target),
             None => None,
         };
-        hosts.push(HostReport { target, node, result });
+        let mut host = HostReport { target, node, result, accounts: Vec::new() };
+        if grant.is_none() && reachable.contains(&host.target) {
+            warnings.extend(revoke_from_all_accounts(&mut host, key));
+        }
+        hosts.push(host);
     }
 
-    let without_login = match controls_without_login(context, &hosts, reachable) {
-        Ok(names) => Some(names),
+    let without_login = nodes_without_login(context, &hosts, reachable);
+    Ok(Report { hosts, without_login, warnings, context: saved.map(|saved| saved.name) })
+}
+
+/// Revokes the key from the host's other accounts, because a colleague may have installed it with another login.
+/// Returns a warning if the login is not allowed to search them.
+fn revoke_from_all_accounts(host: &mut HostReport, key: &str) -> Option<String> {
+    let accounts = match files::accounts_with(&host.target, key) {
+        Ok(accounts) => accounts,
+        Err(failure) if failure.code == files::NEEDS_ROOT => {
+            return Some(format!(
+                "the key may still work for other accounts on {}, because this login has no root access to check \
+                 them: {}. Run the command again with --context, as root or as the user that CI logs in as",
+                host.target.host(),
+                failure.message
+            ));
+        }
         Err(failure) => {
-            warnings.push(format!("could not check that the context includes every control node: {}", failure.message));
-            None
+            host.fail(failure);
+            return None;
         }
     };
-    Ok(Report { hosts, without_login, warnings, context: saved.map(|saved| saved.name) })
+    for account in accounts {
+        match revoke(&host.target, RunAs::Account(&account), key) {
+            Ok(Outcome::Revoked) => host.add_revoked_account(account.name),
+            Ok(_) => {}
+            Err(failure) => {
+                host.fail(Failure { message: format!("account {}: {}", account.name, failure.message), ..failure });
+            }
+        }
+    }
+    None
+}
+
+fn revoke(target: &Target, user: RunAs<'_>, key: &str) -> Result<Outcome, Failure> {
+    let files = files::read(target, user)?;
+    if is_ordinary_key(&files, key) {
+        return Err(ordinary_key(false));
+    }
+    edit(target, user, &files, key, None)
 }
 
 fn targets(context: &Context) -> Result<Vec<Target>, Failure> {
@@ -96,7 +133,13 @@ fn ordinary_key(is_install: bool) -> Failure {
 }
 
 /// Updates one user's files. A new line is only added to the first file, because not every sshd reads the second.
-fn edit(target: &Target, files: &[KeyFile], key: &str, grant: Option<&Grant<'_>>) -> Result<Outcome, Failure> {
+fn edit(
+    target: &Target,
+    user: RunAs<'_>,
+    files: &[KeyFile],
+    key: &str,
+    grant: Option<&Grant<'_>>,
+) -> Result<Outcome, Failure> {
     let mut had_key = false;
     let mut has_changed = false;
     for (position, file) in files.iter().enumerate() {
@@ -107,7 +150,7 @@ fn edit(target: &Target, files: &[KeyFile], key: &str, grant: Option<&Grant<'_>>
         };
         had_key |= has_key;
         if content != file.content {
-            files::write(target, file, &content)?;
+            files::write(target, user, file, &content)?;
             has_changed = true;
         }
     }
@@ -126,12 +169,8 @@ fn ask_name(context: &Context, target: &Target) -> Option<Name> {
     Some(status.node.name)
 }
 
-/// Returns the names of the control nodes that are not among `hosts`.
-fn controls_without_login(
-    context: &Context,
-    hosts: &[HostReport],
-    reachable: Vec<Target>,
-) -> Result<Vec<String>, Failure> {
+/// Returns the cluster's nodes that are not among `hosts`.
+fn nodes_without_login(context: &Context, hosts: &[HostReport], reachable: Vec<Target>) -> Result<Vec<Node>, Failure> {
     if reachable.is_empty() {
         return Err(Failure::unreachable("could not reach any host"));
     }
@@ -143,6 +182,6 @@ fn controls_without_login(
         known.push(node.as_str());
     }
     let (list, _) = context.via_hosts(reachable).call(endpoint::NODE_LIST.request())?;
-    let controls = list.nodes.into_iter().filter(|node| node.roles.contains(&Role::Control));
-    Ok(controls.map(|node| node.name).filter(|name| !known.contains(&name.as_str())).collect())
+    let has_host = |node: &Node| node.roles.iter().any(|role| *role != Role::Operator);
+    Ok(list.nodes.into_iter().filter(|node| has_host(node) && !known.contains(&node.name.as_str())).collect())
 }

@@ -6,7 +6,10 @@ use postroad_client::ssh::Target;
 use postroad_cluster::id::Name;
 use postroad_host::output::errors::Failure;
 
-use super::{files, lines};
+use super::{
+    files::{self, RunAs},
+    lines,
+};
 
 /// A line that allows a key to deploy and nothing else.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -36,7 +39,8 @@ pub(in crate::cli) struct FoundKeys {
 pub(in crate::cli) fn find(logins: &[&Target]) -> Result<FoundKeys, Failure> {
     let mut keys_by_login: Vec<Vec<SharedKey>> = Vec::new();
     for login in logins {
-        keys_by_login.push(files::read(login)?.iter().flat_map(|file| lines::deploy_keys(&file.content)).collect());
+        let key_files = files::read(login, RunAs::Login)?;
+        keys_by_login.push(key_files.iter().flat_map(|file| lines::deploy_keys(&file.content)).collect());
     }
     let mut found = FoundKeys::default();
     for key in keys_by_login.iter().flatten() {
@@ -54,7 +58,7 @@ pub(in crate::cli) fn install(login: &Target, keys: &[SharedKey]) -> Result<(), 
     if keys.is_empty() {
         return Ok(());
     }
-    let key_files = files::read(login)?;
+    let key_files = files::read(login, RunAs::Login)?;
     let Some(first) = key_files.first() else { return Ok(()) };
     let mut content = first.content.clone();
     for shared in keys {
@@ -63,5 +67,5 @@ pub(in crate::cli) fn install(login: &Target, keys: &[SharedKey]) -> Result<(), 
             content = lines::append(&content, &shared.line);
         }
     }
-    if content == first.content { Ok(()) } else { files::write(login, first, &content) }
+    if content == first.content { Ok(()) } else { files::write(login, RunAs::Login, first, &content) }
 }

@@ -9,6 +9,7 @@ use std::{
 };
 
 use postroad_test_support::{hosts::Hosts, paths};
+use rustix::process::Signal;
 use serde_json::{Value, json};
 
 const KEY: &str = "ssh-ed25519 AAAAC3NzaC1lZDI1NTE5AAAAAWs=";
@@ -25,6 +26,15 @@ export HOME="$HOME/$2"
 printf Welcome
 exec sh -c "$3"
 "#;
+
+/// Keeps the search for other accounts away from this machine's own accounts. A host has the accounts in its file
+/// `passwd`, and its login is root unless it has a file `unprivileged`.
+const ACCOUNT_TOOLS: [(&str, &str); 4] = [
+    ("id", r#"if [ -e "$HOME/unprivileged" ]; then echo 1000; else echo 0; fi"#),
+    ("sudo", "echo 'sudo: not allowed' >&2; exit 1"),
+    ("getent", r#"cat "$HOME/passwd" 2>/dev/null || echo "root:x:0:0::$HOME:/bin/sh""#),
+    ("runuser", r#"shift 3; exec "$@""#),
+];
 
 fn write(path: &Path, text: &str, mode: u32) {
     fs::create_dir_all(path.parent().unwrap()).unwrap();
@@ -46,6 +56,9 @@ fn write_programs(home: &Path, hosts: &Hosts) {
     writeln!(postroad, "exec '{}' \"$@\"", paths::program()).unwrap();
     write(&home.join("bin/postroad"), &postroad, 0o755);
     write(&home.join("bin/ssh"), &format!("#!/bin/sh{SSH}"), 0o755);
+    for (name, script) in ACCOUNT_TOOLS {
+        write(&home.join("bin").join(name), &format!("#!/bin/sh\n{script}\n"), 0o755);
+    }
 }
 
 fn save_context(home: &Path, nodes: &[&str]) {
@@ -122,4 +135,40 @@ fn a_key_is_installed_and_revoked_on_every_host_or_the_command_fails() {
         expect(home, flags, 2, &[]);
     }
     assert_eq!(read(&linked), format!("{BEFORE}\n"));
+}
+
+#[test]
+fn revoking_covers_every_node_and_account_or_says_what_it_could_not_check() {
+    let mut hosts = Hosts::new(2);
+    hosts.init_cluster();
+    hosts.join_as(1, "lon-1", "node");
+    let directory = tempfile::tempdir().unwrap();
+    let home = directory.path();
+    write_programs(home, &hosts);
+    write(&home.join("ci.pub"), KEY, 0o644);
+    let line = format!("restrict,command=\"postroad connect --key ci --workload shop\" {KEY} ci\n");
+    let other_account = home.join("admin/.ssh/authorized_keys");
+    write(&other_account, &format!("{line}{BEFORE}"), 0o600);
+    write(&home.join("ams-1/passwd"), &format!("admin:x:1000:1000::{}/admin:/bin/sh\n", home.display()), 0o644);
+    write(&home.join("lon-1/.ssh/authorized_keys"), &line, 0o600);
+
+    // The plain node is not in the context, and the login on ams-1 cannot see the account that has the key.
+    save_context(home, &["ams-1"]);
+    write(&home.join("ams-1/unprivileged"), "", 0o644);
+    let output = expect(home, "--revoke", 0, &["absent"]);
+    assert_eq!(output["data"]["nodes_without_login"], json!(["lon-1"]));
+    assert!(output.to_string().contains("because they are not in the context: lon-1"), "{output}");
+    assert!(output.to_string().contains("may still work for other accounts on ams-1"), "{output}");
+
+    fs::remove_file(home.join("ams-1/unprivileged")).unwrap();
+    save_context(home, &["ams-1", "lon-1"]);
+    let output = expect(home, "--revoke", 0, &["revoked", "revoked"]);
+    assert!(!output.to_string().contains("may still work"), "{output}");
+    assert_eq!(fs::read_to_string(&other_account).unwrap(), BEFORE);
+
+    // Without the list of nodes, the command cannot know that it has reached all of them.
+    hosts.signal(0, Signal::TERM);
+    let output = expect(home, "--revoke", 0, &["absent", "absent"]);
+    assert!(output["data"]["nodes_without_login"].is_null(), "{output}");
+    assert!(output.to_string().contains("may still work on other hosts"), "{output}");
 }

@@ -82,7 +82,12 @@ fn a_deploy_key_deploys_images_and_changes_nothing_else() {
 
     let ended = ci("postroad deploy-key ~/ci.pub --revoke");
     assert!(ended.exit == Some(3) && ended.output.contains("HOST_FORCES_COMMAND"), "{ended:?}");
-    datacenter.run(LAPTOP, "postroad --context admin@ams-1 deploy-key ci.pub --revoke; ssh admin@ams-1 true");
-    let ended = ci("ssh -o BatchMode=yes admin@ams-1 true </dev/null");
-    assert!(ended.errors.contains("Permission denied"), "{ended:?}");
+    // A colleague has installed the key with other logins.
+    datacenter.run(LAPTOP, "postroad --context root@ams-1,guest@ams-1 deploy-key ci.pub --workload shop --install");
+    datacenter.run(LAPTOP, "postroad --context admin@ams-1 deploy-key ci.pub --revoke");
+    for user in ["admin", "root", "guest"] {
+        datacenter.run(LAPTOP, &format!("ssh -o ControlPath=none {user}@ams-1 true"));
+        let ended = ci(&format!("ssh -o BatchMode=yes {user}@ams-1 true </dev/null"));
+        assert!(ended.errors.contains("Permission denied"), "{user}: {ended:?}");
+    }
 }
