@@ -7,8 +7,12 @@ use std::path::{Path, PathBuf};
 use clap::{Args, Subcommand};
 use postroad_api::{endpoint, status::node::Status};
 use postroad_client::ssh::Target;
-use postroad_cluster::{id::Name, printable::some};
-use postroad_host::output::{errors::Failure, result::Output, shell::quoted_path, table::Table};
+use postroad_cluster::{id::Name, limits::AUTHORITY_FILE_BYTES_MAX, printable::some, refusal::Kind};
+use postroad_host::{
+    input,
+    output::{errors::Failure, result::Output, shell::quoted_path, table::Table},
+};
+use postroad_trust::Authority;
 use serde_json::{Value, json};
 
 use self::saved::{Host, SavedContext};
@@ -148,9 +152,21 @@ fn add(context: &Context, name: &Name, targets: &[Target], authority: Option<&Pa
     let ask = |targets: Vec<Target>| -> Result<Status, Failure> {
         Ok(context.via_hosts(targets).call(endpoint::STATUS_SHOW.request())?.0)
     };
-    let mut known = if saved.hosts.is_empty() { None } else { Some(ask(saved.targets())?) };
+    let mut known = None;
+    let mut unreachable = None;
+    if !saved.hosts.is_empty() {
+        match ask(saved.targets()) {
+            Ok(status) => known = Some(status),
+            Err(failure) if failure.kind == Kind::Unreachable => unreachable = Some(failure),
+            Err(failure) => return Err(failure),
+        }
+    }
+    let mut warnings = Vec::new();
     for target in targets {
         let status = ask(vec![target.clone()])?;
+        if let Some(failure) = unreachable.take() {
+            warnings.extend(check_cluster_offline(&saved, target, &status, failure)?);
+        }
         if let Some(known) = known
             .as_ref()
             .filter(|known| (&known.cluster, &known.fingerprint) != (&status.cluster, &status.fingerprint))
@@ -170,6 +186,7 @@ fn add(context: &Context, name: &Name, targets: &[Target], authority: Option<&Pa
         known.get_or_insert(status);
     }
     saved.authority = authority.map(Path::to_owned).or(saved.authority);
+    warnings.extend(known.and_then(|status| authority_warning(&saved, &status)));
     // Adding another context must not change which cluster commands go to.
     let is_first = saved::names()?.is_empty();
     let before = saved::current()?;
@@ -186,7 +203,46 @@ fn add(context: &Context, name: &Name, targets: &[Target], authority: Option<&Pa
         format!("To make it the current context: postroad context use {name}")
     };
     let human = format!("context {name} contains {}\n{next}", some(saved.hosts.iter().map(|host| host.node.as_str())));
-    Ok(Output::new(describe(&saved)?, human).warn(override_warning(context)))
+    Ok(Output::new(describe(&saved)?, human).warn(warnings).warn(override_warning(context)))
+}
+
+/// Checks that a host belongs to the context's cluster when no saved host responds, which is when `recover` needs a
+/// surviving host to be added. Returns a warning if only the cluster's name could be compared.
+fn check_cluster_offline(
+    saved: &SavedContext,
+    target: &Target,
+    status: &Status,
+    unreachable: Failure,
+) -> Result<Option<String>, Failure> {
+    let name = &saved.name;
+    match authority_fingerprint(saved) {
+        Some(fingerprint) if status.fingerprint.as_ref() == Some(&fingerprint) => Ok(None),
+        None if status.cluster == *name => Ok(Some(format!(
+            "no other host in the context responded, so {target} was added because its cluster is also named {name}"
+        ))),
+        _ => Err(unreachable.hint(format!(
+            "Without them, it is not known whether {target} is in the same cluster. If it is, remove the context and \
+             add all of its hosts again: postroad context remove {name}"
+        ))),
+    }
+}
+
+/// Returns a warning if the context's authority file is not the running cluster's, as after a replacement.
+fn authority_warning(saved: &SavedContext, status: &Status) -> Option<String> {
+    if authority_fingerprint(saved)? == *status.fingerprint.as_ref()? {
+        return None;
+    }
+    Some(format!(
+        "{} is not the current authority of {}. Run this command again with --authority and the current file",
+        quoted_path(saved.authority.as_ref()?),
+        status.cluster
+    ))
+}
+
+/// The fingerprint in the context's authority file, if that file is readable on this machine.
+fn authority_fingerprint(saved: &SavedContext) -> Option<String> {
+    let text = input::read_text(saved.authority.as_ref()?, AUTHORITY_FILE_BYTES_MAX as u64).ok()?;
+    Authority::stated_fingerprint(text.as_bytes()).ok()
 }
 
 /// Drops a removed node from the context in use, so that no later command sends it a secret. Returns a warning if the

@@ -175,6 +175,29 @@ fn a_context_is_chosen_by_flag_variable_or_use_and_a_local_node_wins() {
 }
 
 #[test]
+fn a_surviving_host_is_added_to_a_context_whose_hosts_are_all_down() {
+    let Some((mut hosts, laptop)) = cluster() else { return };
+    let other_authority = hosts.path("other").display().to_string();
+    let files = format!("--authority {other_authority} --passphrase-file {}", hosts.path("passphrase").display());
+    hosts.cli(2, &format!("init harbour --name par-1 --advertise {} {files}", hosts.address(2))).done();
+    hosts.start(2);
+    laptop.cli("context remove harbour ams-1").done();
+    laptop.cli(&format!("context add trusted fra-1 --authority {}", hosts.path("authority").display())).done();
+    laptop.cli("context add nameless fra-1").done();
+    let outdated = laptop.cli(&format!("context add outdated fra-1 --authority {other_authority}")).json.to_string();
+    hosts.signal(1, Signal::TERM);
+
+    let added = laptop.cli("context add harbour ams-1");
+    assert!(added.exit == 0 && added.json.to_string().contains("also named harbour"), "{}", added.json);
+    for refused in ["trusted par-1", "nameless ams-1"] {
+        let output = laptop.cli(&format!("context add {refused}"));
+        assert!(output.exit == 4 && output.json.to_string().contains("context remove"), "{}", output.json);
+    }
+    laptop.cli("context add trusted ams-1").done();
+    assert!(outdated.contains("is not the current authority"), "{outdated}");
+}
+
+#[test]
 fn removing_stolen_host_never_contacts_it_and_drops_it_from_context() {
     let Some((_hosts, laptop)) = cluster() else { return };
     laptop.cli("context remove harbour").done();
