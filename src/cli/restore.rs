@@ -127,7 +127,8 @@ impl Command {
                 backup.replace_authority(&authority, &SystemEntropy);
                 // If the restore fails, remove the new authority file. No cluster uses it, and it would make a retry
                 // fail.
-                let state = restore(backup, &authority).inspect_err(|_| drop(fs::remove_file(path)))?;
+                let restored = restore(backup, &authority).inspect_err(|_| drop(fs::remove_file(path)));
+                let state = restored.map_err(explain_old_stores)?;
                 let next = migration_steps(&state, path, &advice);
                 (state, next)
             }
@@ -228,13 +229,24 @@ fn reconnect_steps(state: &ClusterState, advice: &Advice) -> String {
     )
 }
 
+/// The usual advice is to move the whole data directory away, which would separate the workloads from their data.
+fn explain_old_stores(failure: Failure) -> Failure {
+    if failure.code != "ALREADY_JOINED" {
+        return failure;
+    }
+    failure.hint("Move the *.redb files out of the data directory, keep everything else in place, and try again")
+}
+
 fn migration_steps(state: &ClusterState, authority: &Path, advice: &Advice) -> String {
     let postroad = advice.postroad();
     let others = plural(state.nodes.len().saturating_sub(1) as u64, "other host");
     format!(
         "  {postroad} node re-enroll NAME\n      \
-         for each of the {others}: stop its node, move its data directory away, and run the printed command there\n\n\
-         The new authority is in {}. Move it to a safe place off this host.",
+         for each of the {others}: stop its node, move the *.redb files out of its data directory, and run the printed \
+         command there. Keep the rest of that directory, because the workloads need it\n\n\
+         The new authority is in {}. Move it to a safe place off this host. On each machine that has a context for \
+         this cluster, switch to the new file:\n  \
+         postroad context add CONTEXT TARGET --authority FILE",
         quoted_path(authority)
     )
 }

@@ -83,6 +83,12 @@ impl Runbook {
         fs::remove_dir_all(self.hosts.path(&format!("data-{host}"))).unwrap();
     }
 
+    /// Stops a node and takes its stores out of the data directory, as the page does for a new authority.
+    fn remove_stores(&mut self, host: usize) {
+        self.hosts.signal(host, Signal::TERM);
+        shell(&format!("rm {}/*.redb", self.path(&format!("data-{host}"))));
+    }
+
     fn back_up(&mut self) {
         let passphrase = self.path("passphrase");
         let file = self.path("harbour.backup");
@@ -267,7 +273,7 @@ impl Runbook {
         // The restore is rejected, because two clusters could each run a replica of a strict workload.
         self.hosts.cli(SPARE, &restore).failed(3, "RECOVERY_REFUSED");
         assert!(!fs::exists(&new).unwrap());
-        self.reinstall(AMS_2);
+        self.remove_stores(AMS_2);
         let restored = self.hosts.cli(AMS_2, &restore).done();
         assert!(restored["fingerprint"].is_string() && restored["fingerprint"] != before, "{restored}");
         self.hosts.start(AMS_2);
@@ -275,8 +281,8 @@ impl Runbook {
         let line = self.next("node re-enroll");
         for (host, name) in [(FRA, "fra-1"), (DB, "db-1")] {
             let token = self.hosts.until(AMS_2, &line.replace("fra-1", name), |_| true);
-            assert!(self.join(host, &token).failed(3, "TOKEN_OTHER_NAME").contains("data directory"));
-            self.reinstall(host);
+            assert!(self.join(host, &token).failed(3, "TOKEN_OTHER_NAME").contains("*.redb files"));
+            self.remove_stores(host);
             self.join(host, &token).done();
             self.hosts.start(host);
         }

@@ -138,7 +138,8 @@ async fn reenroll(
         let hint = if is_same_cluster {
             format!("Create a command for this node: postroad node re-enroll {}", identity.name)
         } else {
-            "If the authority was replaced, stop the node, move its data directory away, and run the command again"
+            "If the authority was replaced, stop the node, move the *.redb files out of its data directory, and run \
+             the command again"
                 .into()
         };
         return Err(SetupError::Refused(Refusal::new(code::TOKEN_OTHER_NAME, message, hint)));
