@@ -130,8 +130,23 @@ pub(in crate::cli) fn change(
     }
 }
 
-/// Whether a failure may be transient, caused by a worker being replaced or by an election.
+/// Whether a failure may be transient, caused by a worker being replaced, an election, or another change that the node
+/// is proposing at the same time.
 fn is_transient(failure: &Failure) -> bool {
     matches!(failure.kind, Kind::Unreachable | Kind::TimedOut)
-        || matches!(&*failure.code, "NODE_SILENT" | "NO_API" | "CONTROL_NOT_A_MEMBER" | "CONTROL_LEARNER_BEHIND")
+        || matches!(
+            &*failure.code,
+            "NODE_SILENT" | "NO_API" | "CONTROL_NOT_A_MEMBER" | "CONTROL_LEARNER_BEHIND" | "TOO_MANY"
+        )
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_concurrent_proposal_is_retried_but_a_rejection_is_not() {
+        assert!(is_transient(&Failure::refused("TOO_MANY", "another change from this node is in progress")));
+        assert!(!is_transient(&Failure::refused("CONTROL_TOO_MANY_VOTERS", "the cluster has enough voters")));
+    }
 }
