@@ -8,13 +8,14 @@
 //! - `storage`: storage tasks that a host performs for the CLI
 //! - `refill`: deploys updated files to a writable bind mount
 //! - `holder`: protects volumes from pruning; `claims`: records which volumes to protect
-//! - `unmounted`: detects a source whose file system is not mounted
+//! - `unmounted`: detects a source whose file system is not mounted; `disks`: records which disks hold data
 //! - `volume`: locates a volume's files
 //! - `users`: finds other users of a workload's data
 
 pub mod archive;
 pub(super) mod claims;
 pub(super) mod described;
+pub(super) mod disks;
 pub(super) mod holder;
 pub(super) mod refill;
 pub(super) mod request;

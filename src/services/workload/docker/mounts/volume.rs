@@ -2,10 +2,15 @@
 
 use std::path::PathBuf;
 
+use postroad_actors::ports::engine::{EngineError, EngineErrorKind};
 use postroad_cluster::workload::{container::mount::MountOrigin, record::ProgramSpec};
 use serde_json::{Value, json};
 
-use crate::workload::docker::{inspect::text, names::COMPOSE_PROJECT};
+use crate::workload::docker::{
+    client::{Client, escaped},
+    inspect::text,
+    names::COMPOSE_PROJECT,
+};
 
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum Volume {
@@ -19,6 +24,15 @@ pub(crate) enum Volume {
 }
 
 impl Volume {
+    pub(crate) async fn inspect(client: &Client, name: &str) -> Result<Self, EngineError> {
+        match client.get(&format!("/volumes/{}", escaped(name))).await {
+            // Compare the name, because Podman also returns a volume whose name merely starts with it.
+            Ok(inspected) if inspected["Name"] == name => Ok(Self::from_inspection(&inspected)),
+            Err(error) if error.kind != EngineErrorKind::Missing => Err(error),
+            Ok(_) | Err(_) => Ok(Self::Missing),
+        }
+    }
+
     pub(crate) fn from_inspection(inspected: &Value) -> Self {
         let [kind, device, options] = ["type", "device", "o"].map(|key| text(&inspected["Options"][key]));
         let driver = text(&inspected["Driver"]);
