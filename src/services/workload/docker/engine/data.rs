@@ -1,13 +1,20 @@
 //! The engine operations that copies and backups of a workload's data need.
 
-use std::{fs::File, path::PathBuf};
-
-use postroad_actors::ports::engine::{ContainerPlan, EngineError, EngineErrorKind};
-use postroad_cluster::workload::{
-    container::{PinnedImage, mount::MountKind},
-    data::DataRoot,
-    record::ProgramSpec,
+use std::{
+    fs::File,
+    path::{Path, PathBuf},
 };
+
+use postroad_actors::ports::engine::{ContainerPlan, EngineError};
+use postroad_cluster::{
+    id::Name,
+    workload::{
+        container::{PinnedImage, mount::MountKind},
+        data::DataRoot,
+        record::ProgramSpec,
+    },
+};
+use tokio::task::spawn_blocking;
 
 use super::SystemEngine;
 use crate::workload::docker::{
@@ -15,10 +22,14 @@ use crate::workload::docker::{
     images::storage_directories,
     inspect::{items, text},
     mounts::{
-        users::{User, users},
+        users::{User, find_hidden_mount, users},
         volume::{Volume, creation},
     },
+    names::{OWNER, PERSISTENT, WORKLOAD},
 };
+
+/// The `Kind` of an entry in a container's list of changes if the file was deleted.
+const CHANGE_DELETED: u8 = 2;
 
 /// Adapts a plan for a dry run, which must not write to the data. The engine normally copies an image's files into an
 /// empty volume when it creates a container, so that is turned off. A standby may not have the data yet, so its dry run
@@ -37,12 +48,7 @@ pub(super) fn for_trial(plan: &ContainerPlan) -> ContainerPlan {
 
 impl SystemEngine {
     pub(crate) async fn volume(&self, name: &str) -> Result<Volume, EngineError> {
-        match self.0.client.get(&format!("/volumes/{}", escaped(name))).await {
-            // Compare the name, because Podman also returns a volume whose name merely starts with it.
-            Ok(inspected) if inspected["Name"] == name => Ok(Volume::from_inspection(&inspected)),
-            Err(error) if error.kind != EngineErrorKind::Missing => Err(error),
-            Ok(_) | Err(_) => Ok(Volume::Missing),
-        }
+        Volume::inspect(&self.0.client, name).await
     }
 
     pub(crate) async fn storage_directories(&self) -> Result<Vec<PathBuf>, EngineError> {
@@ -75,6 +81,47 @@ impl SystemEngine {
     pub(crate) async fn users(&self) -> Result<Vec<User>, EngineError> {
         let claims = self.0.claims.latest();
         users(&self.0.client, &self.0.names, &claims).await
+    }
+
+    /// Returns a path to a directory that a running container mounts, but that is no longer at the root's `path`.
+    pub(crate) async fn hidden_mount(&self, container: &str, root: &DataRoot, path: &Path) -> Option<PathBuf> {
+        // The container may have been removed since it was listed.
+        let inspected = self.0.client.get(&format!("/containers/{}/json", escaped(container))).await.ok()?;
+        let root = root.clone();
+        let path = path.to_owned();
+        spawn_blocking(move || find_hidden_mount(&inspected, &root, &path)).await.ok()?
+    }
+
+    /// Looks for a container that the workload will start again, and whose own layer has a file next to its mount of
+    /// `root`. The file's name is the mount's target followed by `suffix`. Returns the container's name and that file.
+    pub(crate) async fn find_file_next_to(
+        &self,
+        workload: &Name,
+        root: &DataRoot,
+        suffix: &str,
+    ) -> Result<Option<(String, String)>, EngineError> {
+        let files = self.0.notes.clone();
+        let name = workload.clone();
+        let notes = spawn_blocking(move || files.read_notes(&name)).await.unwrap_or_default();
+        let listed = self.0.client.get("/containers/json?all=1").await?;
+        for container in items(&listed) {
+            let id = text(&container["Id"]);
+            let labels = &container["Labels"];
+            let is_own = labels[OWNER] == self.0.names.owner() && labels[WORKLOAD] == workload.as_str();
+            let is_adopted = notes.originals.contains(id) && !notes.replaced.contains(id);
+            let is_reused = is_adopted || (is_own && labels[PERSISTENT].is_string());
+            for mount in items(&container["Mounts"]) {
+                if !is_reused || DataRoot::of_path(text(&mount["Source"])) != *root {
+                    continue;
+                }
+                let file = format!("{}{suffix}", text(&mount["Destination"]));
+                let changes = self.0.client.get(&format!("/containers/{}/changes", escaped(id))).await?;
+                if items(&changes).iter().any(|change| change["Path"] == file && change["Kind"] != CHANGE_DELETED) {
+                    return Ok(Some((text(&container["Names"][0]).trim_start_matches('/').to_owned(), file)));
+                }
+            }
+        }
+        Ok(None)
     }
 
     pub(crate) async fn export_image(&self, image: &PinnedImage, file: File) -> Result<(), EngineError> {

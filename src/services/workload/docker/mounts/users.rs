@@ -1,12 +1,17 @@
 //! Finds the containers and workloads that mount a workload's data. They may read the data, but must not write to it:
 //! they are not frozen while the data is copied, and they stay behind when the data moves to another host.
 
-use std::path::Path;
+use std::{
+    fs,
+    os::unix::fs::MetadataExt as _,
+    path::{Path, PathBuf},
+};
 
 use postroad_actors::ports::engine::EngineError;
 use postroad_cluster::workload::{data::DataRoot, preparer::VolumeClaims};
 use serde_json::{Value, json};
 
+use super::unmounted;
 use crate::workload::docker::{
     client::{Client, escaped},
     inspect::{items, restart_policy, text},
@@ -70,6 +75,46 @@ pub(crate) async fn users(client: &Client, names: &Names, claims: &VolumeClaims)
         });
     }
     Ok(users)
+}
+
+/// Looks for a directory that an inspected container mounts, but that is no longer at its place in `root`. That happens
+/// if a disk is mounted over the directory, or if the directory is renamed and recreated, while the container runs.
+/// Returns a path in `/proc` that still leads to the directory.
+///
+/// `directory` is the root's path on the host. A mount that cannot be examined is ignored. Performs blocking I/O.
+pub(crate) fn find_hidden_mount(inspected: &Value, root: &DataRoot, directory: &Path) -> Option<PathBuf> {
+    let pid = inspected["State"]["Pid"].as_u64()?;
+    // The PID may have been reused, or may be from another PID namespace.
+    if !fs::read_to_string(format!("/proc/{pid}/cgroup")).ok()?.contains(text(&inspected["Id"])) {
+        return None;
+    }
+    for mount in items(&inspected["Mounts"]) {
+        let target = text(&mount["Destination"]);
+        let source = text(&mount["Source"]);
+        let expected = match root {
+            DataRoot::Volume(name) if mount["Name"] == name.as_str() => {
+                let requested =
+                    items(&inspected["HostConfig"]["Mounts"]).iter().find(|other| other["Target"] == target);
+                directory.join(requested.map_or("", |requested| text(&requested["VolumeOptions"]["Subpath"])))
+            }
+            DataRoot::Path(_) if mount["Type"] == "bind" && root.contains(&DataRoot::of_path(source)) => source.into(),
+            DataRoot::Volume(_) | DataRoot::Path(_) => continue,
+        };
+        // A reader loses no writes. A target that is not in the mount table passes through a symbolic link, which the
+        // node would resolve on the host, or belongs to a runtime with its own kernel.
+        if mount["RW"] == false || !unmounted::is_mounted_for(pid, Path::new(target)) {
+            continue;
+        }
+        let in_container = PathBuf::from(format!("/proc/{pid}/root{target}"));
+        let Ok(used) = fs::metadata(&in_container) else { continue };
+        let Ok(current) = fs::metadata(expected) else { continue };
+        // Skip a single file, because editors replace it when they save it. Skip a deleted directory, because it has
+        // no files to rescue, and a restore must remain possible.
+        if used.is_dir() && used.nlink() > 0 && (used.dev(), used.ino()) != (current.dev(), current.ino()) {
+            return Some(in_container);
+        }
+    }
+    None
 }
 
 impl User {
