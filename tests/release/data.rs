@@ -7,6 +7,7 @@ mod backups;
 mod bank;
 mod copies;
 mod disk;
+mod mounted;
 mod power;
 mod previous;
 mod promotions;

@@ -4,7 +4,11 @@ use std::{fmt, sync::Arc};
 
 use postroad_cluster::{
     id::Name,
-    workload::{archivist::view::RestoreSpace, data::DataRoot, record::ProgramSpec},
+    workload::{
+        archivist::view::{RestoreSpace, StrayLink},
+        data::DataRoot,
+        record::ProgramSpec,
+    },
 };
 pub use postroad_copier::ports::Pending;
 use postroad_copier::{Error, files::Files, ports::Threads};
@@ -46,6 +50,18 @@ pub trait DataHost: Send + Sync + fmt::Debug + 'static {
     #[doc(hidden)]
     fn has_ample_space(&self, _wanted: DataRequest) -> Pending<bool> {
         Box::pin(std::future::ready(true))
+    }
+
+    /// The journals of single-file databases that are outside the data, and therefore in no copy.
+    #[doc(hidden)]
+    fn uncopied_journals(&self, _wanted: DataRequest) -> Pending<Vec<StrayLink>> {
+        Box::pin(std::future::ready(Vec::new()))
+    }
+
+    /// Fails if the stopped workload left files outside its data that would undo a restore.
+    #[doc(hidden)]
+    fn check_restorable(&self, _wanted: DataRequest) -> Pending<Result<(), Error>> {
+        Box::pin(std::future::ready(Ok(())))
     }
 
     /// The restic backend on this host. Its calls return an error if restic is not installed.

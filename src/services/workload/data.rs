@@ -2,6 +2,8 @@
 //! and checks that the copier, which replicates them to a standby, can copy them safely.
 //!
 //! - `fitness`: the paths and file systems that are rejected
+//! - `users`: the containers that use the data
+//! - `sqlite`: databases whose journal is outside the data
 //! - `rights`: the user that the copier acts as
 //! - `measure`: estimates the cost of a copy
 //! - `scratch`: the temporary files of backups and restores
@@ -19,7 +21,9 @@ mod measure;
 mod overflow;
 mod rights;
 mod scratch;
+mod sqlite;
 mod staging;
+mod users;
 
 use std::{
     env::consts::ARCH,
@@ -31,7 +35,6 @@ use std::{
     time::Duration,
 };
 
-use nix::unistd::{Gid, Uid};
 use postroad_actors::ports::{
     backup::BackupStore,
     data::{DataHost, DataPurpose, DataRequest, OpenData, Pending, Stage},
@@ -40,24 +43,20 @@ use postroad_actors::ports::{
 };
 use postroad_cluster::{
     id::Name,
-    workload::{archivist::view::RestoreSpace, data::DataRoot, record::ProgramSpec},
+    workload::{
+        archivist::view::{RestoreSpace, StrayLink},
+        data::DataRoot,
+        record::ProgramSpec,
+    },
 };
 use postroad_copier::{Error, files::Files, ports::Threads};
 use postroad_host::system::files::{ConfinedFiles, FileUser, SystemFiles, SystemThreads};
 use tokio::{sync::Mutex, task::spawn_blocking, time::timeout};
 
 use self::{overflow::OverflowFiles, scratch::Scratches, staging::Disks};
-use super::{
-    account::Account,
-    docker::{
-        engine::SystemEngine,
-        fence::original_groups,
-        mounts::{
-            storage,
-            users::{Access, User},
-            volume::Volume,
-        },
-    },
+use super::docker::{
+    engine::SystemEngine,
+    mounts::{storage, users::Access, volume::Volume},
 };
 
 /// The subdirectory of the data directory that holds the copier's directory for each workload.
@@ -244,57 +243,12 @@ impl SystemData {
         Ok(all)
     }
 
-    /// Marks a root as rejected if another user of the root has the access level `refused` or higher. Returns the name
-    /// of one of the workload's own containers that is running on a root, if any.
-    async fn check_users(
-        &self,
-        workload: &Name,
-        all: &mut [LocatedRoot],
-        original: &[String],
-        needs_engine: bool,
-        refused: Access,
-    ) -> Result<Option<String>, Error> {
-        let users = match &self.engine {
-            _ if all.is_empty() => return Ok(None),
-            _ if needs_engine => self.engine()?.users().await.map_err(engine_failed)?,
-            // Ignore engine errors. A process does not depend on the engine, so its copies must not either.
-            Some(engine) => engine.users().await.unwrap_or_default(),
-            None => return Ok(None),
-        };
-        let node = self.node.clone();
-        let workload_name = workload.clone();
-        let adopted = on_disk(move || original_groups(&node, &workload_name).map_err(io::Error::other)).await?;
-        let is_original =
-            |id: &String| original.contains(id) || adopted.iter().any(|group| group.to_string_lossy().contains(id));
-        let is_own = |user: &User| {
-            user.workload.as_deref() == Some(workload.as_str()) || user.id.as_ref().is_some_and(is_original)
-        };
-        let mut running = None;
-        for LocatedRoot { root, path, refusal } in all {
-            for user in &users {
-                let Some(access) = user.access(root, path, fitness::is_system) else { continue };
-                if is_own(user) {
-                    if user.is_live {
-                        running = Some(user.name.clone());
-                    }
-                } else if access >= refused {
-                    refusal.get_or_insert_with(|| format!("{root} {}", user.refusal(access)));
-                }
-            }
-        }
-        Ok(running)
-    }
-
     async fn platform(&self, program: &ProgramSpec) -> Result<String, Error> {
         if program.workload_kind().needs_engine() {
             return Ok(format!("{ARCH} with {}", self.engine()?.user_mapping().await.map_err(engine_failed)?));
         }
         let settings = program.settings.clone();
-        let own = (Uid::effective(), Gid::effective());
-        let account = on_disk(move || Ok(Account::find(&settings, None, own))).await?;
-        let identity = account.map_err(|error| Error::Unsound(format!("{error}. {}", error.hint())))?.identity;
-        let (user, group) =
-            identity.map_or((own.0.as_raw(), own.1.as_raw()), |identity| (identity.user, identity.group));
+        let (user, group) = on_disk(move || Ok(rights::process_ids(&settings))).await??;
         Ok(format!("{ARCH} with the user {user} and the group {group}"))
     }
 
@@ -484,6 +438,17 @@ impl DataHost for SystemData {
     fn has_ample_space(&self, request: DataRequest) -> Pending<bool> {
         let this = self.clone();
         Box::pin(async move { this.fits_twice(request).await })
+    }
+
+    fn uncopied_journals(&self, request: DataRequest) -> Pending<Vec<StrayLink>> {
+        Box::pin(async move {
+            with_timeout(on_disk(move || Ok(sqlite::uncopied_journals(&request)))).await.unwrap_or_default()
+        })
+    }
+
+    fn check_restorable(&self, request: DataRequest) -> Pending<Result<(), Error>> {
+        let this = self.clone();
+        Box::pin(async move { with_timeout(this.reject_leftover_logs(&request)).await })
     }
 
     fn backups(&self) -> Option<Arc<dyn BackupStore>> {

@@ -105,8 +105,9 @@ impl Subject<'_> {
         let program = spec.template().program;
         let stray = measured.outward_links.iter().filter(|link| link.leaves_data(&program, &roots));
         for link in stray.take(STRAY_LINKS_MAX) {
-            let hint = StrayLinkStatus::next_step(name.as_str(), spec.containers.is_some());
-            found.push(finding("AVAILABILITY_NOT_COPYABLE", StrayLinkStatus::from(link).summary(), hint));
+            let link = StrayLinkStatus::from(link);
+            let hint = link.remedy(name.as_str(), spec.containers.is_some());
+            found.push(finding("AVAILABILITY_NOT_COPYABLE", link.summary(), hint));
         }
         if data::has_standby(spec) { &mut report.found } else { &mut report.notes }.append(&mut found);
         // If there is a standby, the workload's status already reports this.

@@ -8,7 +8,7 @@ use postroad_cluster::workload::{archivist::view::StrayLink, data::DataRoot};
 use postroad_copier::{Error, estimate};
 use postroad_host::system::{clock::BootClock, files::FileUser};
 
-use super::{LocatedRoot, MISSING_PLACEHOLDER, SystemData, on_disk, rights, with_timeout};
+use super::{LocatedRoot, MISSING_PLACEHOLDER, SystemData, on_disk, rights, sqlite, with_timeout};
 use crate::workload::docker::mounts::users::Access;
 
 impl SystemData {
@@ -34,11 +34,15 @@ impl SystemData {
             .await
         };
         let all: Vec<(bool, LocatedRoot)> = with_timeout(finding).await?;
-        let mut fit = Vec::new();
+        let mut fit: Vec<LocatedRoot> = Vec::new();
         for (is_there, found) in all {
             measured.roots.push(MeasuredRoot { is_there, refusal: found.refusal.clone(), ..MeasuredRoot::default() });
             fit.extend((is_there && found.refusal.is_none()).then_some(found));
         }
+        let located = fit.clone();
+        let journals =
+            move || Ok(located.iter().filter_map(|found| sqlite::journal(&found.root, &found.path)).collect());
+        measured.outward_links = with_timeout(on_disk(journals)).await?;
         let clock = BootClock::start().map_err(|error| Error::Failed(format!("could not start a clock: {error}")))?;
         let mut estimated = Err(Error::Unsound("none of the users in workload.users exists on this host".to_owned()));
         for user in self.users_for_measuring().await? {

@@ -13,6 +13,14 @@ fn find_user(settings: &ProcessSettings, allowed: &[String]) -> Result<Option<Fi
     Ok(account.identity.map(|Identity { user, group, groups }| FileUser { user, group, groups }))
 }
 
+/// The user ID and the group ID that a process runs with on this host.
+pub(super) fn process_ids(settings: &ProcessSettings) -> Result<(u32, u32), Error> {
+    let own = (Uid::effective(), Gid::effective());
+    let account =
+        Account::find(settings, None, own).map_err(|error| Error::Unsound(format!("{error}. {}", error.hint())))?;
+    Ok(account.identity.map_or((own.0.as_raw(), own.1.as_raw()), |identity| (identity.user, identity.group)))
+}
+
 /// The user for accessing a process's data. Fails if the host does not allow the process's user.
 pub(super) fn for_process(settings: &ProcessSettings, allowed: &[String]) -> Result<Option<FileUser>, Error> {
     let user = find_user(settings, allowed)?;
