@@ -191,6 +191,10 @@ impl Files for SystemFiles {
         &self.names
     }
 
+    fn own_path(&self) -> Option<String> {
+        self.own.as_ref().map(|own| own.display().to_string())
+    }
+
     fn now(&self) -> i64 {
         let now = clock_gettime(ClockId::RealtimeCoarse);
         nanoseconds(now.tv_sec, now.tv_nsec)
@@ -219,6 +223,9 @@ impl Files for SystemFiles {
             match stat(&directory, name) {
                 Ok(child) => listed.push((name.to_bytes().to_vec(), metadata::about_child(&parent, &child))),
                 Err(Errno::NOENT) => {}
+                Err(error @ (Errno::UCLEAN | Errno::IO | Errno::BADMSG)) => {
+                    return Err(io::Error::other(format!("its entry {name:?} is corrupt: {error}")));
+                }
                 Err(error) => return Err(error.into()),
             }
         }

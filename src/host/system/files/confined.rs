@@ -111,6 +111,10 @@ impl Files for ConfinedFiles {
         self.files.roots()
     }
 
+    fn own_path(&self) -> Option<String> {
+        self.files.own_path()
+    }
+
     fn now(&self) -> i64 {
         self.files.now()
     }
