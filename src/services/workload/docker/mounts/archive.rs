@@ -2,7 +2,7 @@
 //! modes and symlinks are preserved. Sockets, pipes and devices are skipped.
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     fs::{self, DirBuilder, Metadata, OpenOptions},
     io::{self, Read, Write},
     os::unix::fs::{DirBuilderExt as _, MetadataExt as _, OpenOptionsExt as _},
@@ -188,6 +188,12 @@ pub(super) fn small_files(root: &Path) -> Option<BTreeMap<String, String>> {
         files.insert(name.to_owned(), digest(root, name)?);
     }
     Some(files)
+}
+
+/// Returns the names of the files that [`fingerprint`] covers.
+#[doc(hidden)]
+pub fn file_names(root: &Path) -> BTreeSet<String> {
+    small_files(root).unwrap_or_default().into_keys().collect()
 }
 
 /// Returns a single digest of the names and contents of the files at `root`, if they are small. An empty directory has
