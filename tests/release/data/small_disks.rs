@@ -29,7 +29,7 @@ fn start(hosts: usize) -> Option<DataHosts> {
 
 fn add_workload(fleet: &DataHosts, options: &str) {
     let run = fleet.program("app", APP);
-    fleet.hosts().cli(0, &format!("workload add app --run {run} --data-in {DATA} {options}")).done();
+    fleet.hosts().cli(0, &format!("workload add app --run {run} --data-in {DATA} --prove-after 1 {options}")).done();
 }
 
 fn find_copy<'a>(shown: &'a Value, key: &str, value: &str) -> Option<&'a Value> {
