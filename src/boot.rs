@@ -355,9 +355,9 @@ async fn run_until_stopped(
     let listening = async {
         ports::open_new(config)?;
         let console = console(config, &serving).await?;
-        Ok::<_, Failure>((console, dns::serve(&config.health, &node.components().health).await?))
+        Ok::<_, Failure>((console, dns::DnsPort::start(&config.health, &node.components().health).await?))
     };
-    let (console, dns) = match listening.await {
+    let (console, _dns) = match listening.await {
         Ok(listening) => listening,
         Err(failure) => {
             serving.stop().await;
@@ -365,9 +365,6 @@ async fn run_until_stopped(
             return Err(failure);
         }
     };
-    if let (Some(address), None) = (config.health.dns_listen, &dns) {
-        worker::warn(format!("DNS is not served, because health.dns_listen {address} is in use or not permitted"));
-    }
     let admin = roles.serve(&node).await;
     let requests = HttpServer::start(&config.http, &node);
     let media = MediaPort::start(&config.media, &config.node.data, &node);

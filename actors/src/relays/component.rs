@@ -22,7 +22,7 @@ use postroad_cluster::{
         session,
         view::LinkView,
     },
-    report::{CircuitReport, FleetReport},
+    report::{CircuitReport, FleetReport, NarrowPaths},
     snapshot::ActiveSnapshot,
 };
 use postroad_core::{collect::Collect, supervision::Restart};
@@ -102,9 +102,10 @@ impl Component for RelaysContext {
         self.report_sessions(report);
         let service = addresses::relay_service(&self.node.registry).and_then(|service| service.published());
         report.lost_sessions = service.map(|(relay, _)| relay.lost_sessions(self.node.now())).unwrap_or_default();
-        let (loads, circuits) = self.loads_and_circuits();
+        let (loads, circuits, narrow_paths) = self.loads_and_circuits();
         report.loads = loads;
         report.circuits = circuits;
+        report.narrow_paths = narrow_paths;
         report.failing_targets = self.failing_targets().into_iter().take(REPORT_TARGETS_MAX).collect_map();
         report.failing_listeners = self.failing_listeners().into_iter().take(REPORT_TARGETS_MAX).collect_map();
         report.failed_moves = self.circuits.pairs.failed_moves();
@@ -308,19 +309,22 @@ impl RelaysContext {
         }
     }
 
-    /// Returns the load that this node puts on each relay, and the node's circuits.
+    /// Returns the load that this node puts on each relay, the node's circuits, and their narrow paths.
     ///
     /// Both ends report each circuit, so a link is known to work even if one end is cut off from the control nodes.
-    fn loads_and_circuits(&self) -> (BTreeMap<NodeId, RelayLoad>, Vec<CircuitReport>) {
+    fn loads_and_circuits(&self) -> (BTreeMap<NodeId, RelayLoad>, Vec<CircuitReport>, NarrowPaths) {
         let flows_by_circuit = self.flows.by_circuit();
         let mut loads = BTreeMap::<NodeId, RelayLoad>::new();
         let mut circuits = Vec::new();
+        let mut narrow_paths = NarrowPaths::default();
         let mut relay_of_circuit = BTreeMap::new();
         for key in self.socket.circuits() {
             let Ok(status) = self.socket.status(key) else { continue };
             if !status.connected {
                 continue;
             }
+            let candidates = status.channels.iter().filter(|channel| channel.candidate);
+            narrow_paths.add_circuit(key.peer, candidates.map(|channel| (channel.relay, channel.too_small)));
             let flows = flows_by_circuit.get(&key).copied().unwrap_or_default();
             if let Some(relay) = status.relay {
                 let load = loads.entry(relay).or_default();
@@ -346,7 +350,7 @@ impl RelaysContext {
                 loads.entry(path.relay).or_default().flows += 1;
             }
         }
-        (loads, circuits)
+        (loads, circuits, narrow_paths)
     }
 }
 

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 
 use postroad_cluster::{id::NodeId, limits::REPORT_CIRCUITS_MAX, report::FleetReport};
 
+use super::packet_size;
 use crate::{
     component::StatusInput,
     problem::{ProblemCollector, Severity, immediate, persistent, some},
@@ -25,6 +26,8 @@ enum Cause {
     NoPath(Option<String>),
     /// A circuit exists, but no relay currently carries it.
     NoRelay,
+    /// The path through every relay drops full-size packets.
+    LowMtu,
 }
 
 pub(super) fn find(status: &Status, input: &StatusInput<'_>, collector: &mut ProblemCollector<'_>) {
@@ -32,13 +35,18 @@ pub(super) fn find(status: &Status, input: &StatusInput<'_>, collector: &mut Pro
     for circuit in status.circuits.iter().filter(|circuit| circuit.connected) {
         circuits.entry(circuit.peer).or_default().push(circuit);
     }
+    let own_paths = packet_size::own_paths(status);
     for link in &status.ends {
         let cause = |consumer: &NodeId| {
             let cause = if input.has_fleet_view() {
                 cause_by_reports(input, *consumer, link.target)
             } else {
                 let peer = if *consumer == input.me { link.target } else { *consumer };
-                cause_by_circuits(status, peer, circuits.get(&peer).map_or(&[], Vec::as_slice))
+                if own_paths.blocked_peers.contains(&peer) {
+                    Some(Cause::LowMtu)
+                } else {
+                    cause_by_circuits(status, peer, circuits.get(&peer).map_or(&[], Vec::as_slice))
+                }
             };
             Some((*consumer, cause?))
         };
@@ -56,6 +64,12 @@ fn cause_by_circuits(status: &Status, peer: NodeId, circuits: &[&Circuit]) -> Op
 
 /// Both ends report their circuits, so one end's report is enough to show that a link works.
 fn cause_by_reports(input: &StatusInput<'_>, consumer: NodeId, target: NodeId) -> Option<Cause> {
+    let is_blocked = |from: NodeId, to: NodeId| {
+        input.reports.get(&from).is_some_and(|report| report.narrow_paths.blocked_peers.contains(&to))
+    };
+    if is_blocked(consumer, target) || is_blocked(target, consumer) {
+        return Some(Cause::LowMtu);
+    }
     let report = |from: NodeId, to: NodeId| carries(input.reports.get(&from)?, to);
     match (report(consumer, target), report(target, consumer)) {
         (Some(true), _) | (_, Some(true)) => None,
@@ -94,6 +108,7 @@ fn report(collector: &mut ProblemCollector<'_>, input: &StatusInput<'_>, link: &
         ),
         Cause::NoPath(_) => (persistent(severity, CODE), BOTH_ENDS.to_owned()),
         Cause::NoRelay => (immediate(severity, CODE), BOTH_ENDS.to_owned()),
+        Cause::LowMtu => (persistent(severity, CODE), packet_size::HINT.to_owned()),
     };
     let subject = format!("link {}", link.name);
     if input.has_fleet_view() {
@@ -111,6 +126,7 @@ fn describe(input: &StatusInput<'_>, cause: &Cause, consumer: NodeId, target: No
         Cause::NoPath(None) => format!("there is no circuit between {from} and {to}"),
         Cause::NoPath(Some(reason)) => format!("there is no circuit between {from} and {to} ({reason})"),
         Cause::NoRelay => format!("no relay is available for the circuit between {from} and {to}"),
+        Cause::LowMtu => format!("every path between {from} and {to} drops full-size packets"),
     }
 }
 

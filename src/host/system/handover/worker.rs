@@ -98,6 +98,14 @@ pub fn warn(warning: String) {
     }
 }
 
+/// Undoes [`warn`] once the cause is gone.
+#[doc(hidden)]
+pub fn withdraw_warning(warning: &str) {
+    if let Some(link) = link() {
+        link.view.send_modify(|view| view.warnings.retain(|known| known != warning));
+    }
+}
+
 /// Tells the supervisor which addresses this worker is configured to open. The next one gets them as [`Launch::ports`].
 pub fn note_ports(ports: BTreeMap<String, SocketAddr>) {
     if let Some(link) = link() {
