@@ -1,8 +1,10 @@
 //! Checks whether a host can become a node, and explains why not.
 
+use postroad_cluster::id::Name;
 use postroad_host::output::errors::Failure;
 
 use super::{inputs::InspectedHost, program::Program};
+use crate::cli::service::inspect::Membership;
 
 pub(super) fn unsuitable_host(host: &InspectedHost, why: &str, hint: &str) -> Failure {
     Failure::refused("HOST_UNFIT", format!("{} {why}", host.target)).hint(hint)
@@ -18,6 +20,34 @@ pub(super) fn check_distinct(inspected: &[InspectedHost]) -> Result<(), Failure>
                 earlier.target, host.target
             );
             return Err(Failure::refused("HOST_NAME_TAKEN", message).hint("List each host only once"));
+        }
+    }
+    Ok(())
+}
+
+/// Rejects a target that has a copy of a node that is running on another of the cluster's hosts. A moved disk is
+/// accepted, because its previous host no longer runs the node.
+pub(super) fn check_not_cloned(cluster: &Name, inspected: &[InspectedHost]) -> Result<(), Failure> {
+    for host in inspected.iter().filter(|host| host.is_named) {
+        let Some(member) = host.membership_in(cluster) else { continue };
+        // The roles are not compared, because they may have changed since the snapshot.
+        let is_same_node =
+            |other: Membership| other.is_running && other.id == member.id && other.fingerprint == member.fingerprint;
+        let runs_node = |other: &&InspectedHost| {
+            !other.is_named
+                && other.membership_in(cluster).is_some_and(is_same_node)
+                && !other.facts.is_same_machine(&host.facts)
+        };
+        if let Some(other) = inspected.iter().find(runs_node) {
+            let message = format!(
+                "{} has the identity of node {}, which is running on {}; one was probably created from a disk \
+                 snapshot of the other",
+                host.target, member.name, other.target
+            );
+            let hint = "To add the copy as a new node, run this on it: systemctl disable --now postroad && mv \
+                        /var/lib/postroad /var/lib/postroad.old. Then reboot it to stop its workloads, and add it \
+                        with --name HOST=NAME";
+            return Err(Failure::refused("HOST_NAME_TAKEN", message).hint(hint));
         }
     }
     Ok(())
