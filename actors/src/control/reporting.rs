@@ -6,7 +6,9 @@ use postroad_cluster::{
     command::{Action, Command},
     control::wire::control::{ControlRequest, ControlResponse},
     delta::DeltaEncoder,
+    id::NodeId,
     limits::{CALL_TIMEOUT, REPORT_INTERVAL, REPORT_INTERVAL_DRAINING, REPORT_INTERVAL_PENDING, SPARE_DELAY},
+    relays::session::failure::SessionFailure,
     report::FleetReport,
     snapshot::NodeSnapshot,
 };
@@ -54,7 +56,9 @@ pub(super) async fn report(context: &ControlContext, connection: &Connection) ->
         let report = (must_report || watched.is_some()).then(|| reporter.report());
         let urgency =
             report.as_ref().zip(watched.as_ref()).and_then(|(report, snapshot)| urgency(report, &snapshot.content));
-        if let Some(report) = report
+        if report.as_ref().is_some_and(|report| is_from_rejected_copy(report, node.me)) {
+            due = now.saturating_add(REPORT_INTERVAL);
+        } else if let Some(report) = report
             && (must_report || urgency.is_some())
         {
             match send(context, connection, &mut encoder, report).await {
@@ -73,6 +77,14 @@ pub(super) async fn report(context: &ControlContext, connection: &Connection) ->
         let recheck_after = urgency.or(watched.map(|_| REPORT_INTERVAL_PENDING));
         wait = recheck_after.unwrap_or(Duration::MAX).min(due.duration_since(node.now()));
     }
+}
+
+/// Whether the relays reject this machine because the node is running on another machine. The leader keeps one report
+/// per node, so this report would hide the other machine's. A relay always has a session with itself.
+fn is_from_rejected_copy(report: &FleetReport, me: NodeId) -> bool {
+    let mut results = report.relays.iter().filter(|(relay, _)| **relay != me).map(|(_, result)| result);
+    results.clone().all(Result::is_err)
+        && results.any(|result| result.as_ref().is_err_and(|reason| SessionFailure(reason).is_refused_as_duplicate()))
 }
 
 /// Whether a request merely timed out on a lagging node. The connection is kept in that case, because a new one would

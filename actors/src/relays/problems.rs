@@ -1,15 +1,15 @@
 //! Detects problems with relays, sessions, links and circuits for `status`.
 
 mod assignment;
+mod duplicate;
 mod listeners;
 mod outage;
+mod packet_size;
 mod targets;
 pub(super) mod trust;
 mod udp;
 
 use std::collections::BTreeSet;
-
-use postroad_core::collect::Collect;
 
 use super::status::{Relay, RelayState, Relays, Session, Status};
 use crate::{
@@ -25,6 +25,7 @@ pub(super) fn find(status: &Status, input: &StatusInput<'_>, collector: &mut Pro
         independence(collector, &status.relays, input);
         trust::find(&status.relays.list, input, collector);
     }
+    duplicate::find(status, input, collector);
     assignment::find(status, input, collector);
     outage::find(status, input, collector);
     targets::find(status, input, collector);
@@ -32,6 +33,7 @@ pub(super) fn find(status: &Status, input: &StatusInput<'_>, collector: &mut Pro
     sessions(collector, status, input);
     udp::find(status, input, collector);
     links(collector, status);
+    packet_size::find(status, input, collector);
     circuits(collector, status);
 }
 
@@ -146,10 +148,13 @@ fn independence(collector: &mut ProblemCollector<'_>, relays: &Relays, input: &S
 }
 
 fn sessions(collector: &mut ProblemCollector<'_>, status: &Status, input: &StatusInput<'_>) {
-    let down: Vec<&Session> = status.sessions.iter().filter(|session| !session.up).collect();
+    // A rejected copy has its own problem, and its network is not at fault.
+    let is_down = |session: &&Session| !session.up && duplicate::rejection(session).is_none();
+    let down: Vec<&Session> = status.sessions.iter().filter(is_down).collect();
     if !status.sessions.is_empty() && down.len() == status.sessions.len() {
         let message = "all connections through relays are paused, because this node cannot reach any relay".to_owned();
-        let hint = "Check that this node's network allows outgoing UDP to the relays' ports";
+        let hint = "Check that this node's network allows outgoing UDP to the relays' ports, and that its MTU is at \
+            least 1280";
         collector.add_own(persistent(Severity::Failing, "SESSIONS_NONE"), "sessions", message, hint);
     }
     for session in down {
@@ -209,7 +214,6 @@ fn links(collector: &mut ProblemCollector<'_>, status: &Status) {
 }
 
 fn circuits(collector: &mut ProblemCollector<'_>, status: &Status) {
-    too_small(collector, status);
     // Several circuits of a pair use the same relays, so report each problem only once.
     let mut reported = BTreeSet::new();
     for circuit in status.circuits.iter().filter(|circuit| circuit.connected && !circuit.stranded) {
@@ -222,17 +226,5 @@ fn circuits(collector: &mut ProblemCollector<'_>, status: &Status) {
             let subject = format!("circuit to {peer}");
             collector.add_own(persistent(Severity::AtRisk, "CIRCUIT_NO_SPARE"), subject, message, hint);
         }
-    }
-}
-
-/// Reports each relay that drops full-size packets, once per relay.
-fn too_small(collector: &mut ProblemCollector<'_>, status: &Status) {
-    let channels = status.circuits.iter().filter(|circuit| circuit.connected).flat_map(|circuit| &circuit.channels);
-    let relays: BTreeSet<_> =
-        channels.filter(|channel| channel.candidate && channel.too_small).map(|channel| &channel.name).collect_set();
-    for relay in relays {
-        let message = format!("relay {relay} drops full-size packets, so circuits use it only as a last resort");
-        let hint = "Raise the MTU of the paths between that relay and both nodes to 1280 or more";
-        collector.add_own(persistent(Severity::AtRisk, "PACKETS_TOO_LARGE"), format!("relay {relay}"), message, hint);
     }
 }

@@ -126,6 +126,8 @@ pub(crate) async fn serve(context: Arc<RelaysContext>, connection: Connection) {
     switch.session_address(SwitchSession(number), connection.remote_address());
     switch.session_dialled(SwitchSession(number), connection.quinn().local_ip());
     if relay.send(Event::Connected { connection: number, node, public }).is_ok() {
+        let address = switch.real_address(connection.remote_address());
+        let _ = relay.send(Event::Address { connection: number, address });
         let (notices, notice_receiver) = mpsc::channel(NOTICES_PER_SESSION_MAX);
         context.served(|served| served.insert(number, notices));
         let child_context = Arc::clone(&context);

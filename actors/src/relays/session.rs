@@ -103,7 +103,11 @@ impl SessionHandler {
                 Ok(NodeResponse::Welcome { policy }) => Event::Welcomed { connection: number, policy },
                 Ok(NodeResponse::Refused(refusal)) => closed(refusal.to_string()),
                 Ok(_) => closed("the relay sent an unexpected response to the session request".to_owned()),
-                Err(error) => closed(error.to_string()),
+                Err(error) => {
+                    // If this hello arrived after the next one, the relay could mistake it for a second machine's.
+                    connection.close(CloseCode::Done, "the hello failed");
+                    closed(error.to_string())
+                }
             }
         };
         spawn_with_grace((me, &*self.context.node.clock), CALL_TIMEOUT * 2, late, work);

@@ -15,7 +15,7 @@ use std::collections::BTreeMap;
 
 use postroad_cluster::{
     id::{LinkId, NodeId},
-    relays::target_health::TargetFailure,
+    relays::{service::DuplicateNode, target_health::TargetFailure},
 };
 
 pub use self::{
@@ -25,7 +25,7 @@ pub use self::{
     pool::{CircuitLoad, DrainView, PendingRevocations, Relay, RelayState, Relays, SharedDomain},
 };
 use super::RelaysContext;
-use crate::component::StatusInput;
+use crate::{addresses, component::StatusInput};
 
 /// The state of a node's relays, links and flows.
 #[derive(Clone, Debug)]
@@ -51,6 +51,9 @@ pub struct Status {
     pub failing_targets: BTreeMap<LinkId, TargetFailure>,
     /// The relays to which this node could not move flows, each with one of the affected peers.
     pub failed_moves: BTreeMap<NodeId, NodeId>,
+    /// On a relay: the nodes that are running on two machines.
+    #[doc(hidden)]
+    pub duplicate_nodes: BTreeMap<NodeId, DuplicateNode>,
 }
 
 pub(super) fn status(context: &RelaysContext, input: &StatusInput<'_>) -> Status {
@@ -69,5 +72,11 @@ pub(super) fn status(context: &RelaysContext, input: &StatusInput<'_>) -> Status
         circuit_errors: local::circuit_errors(context),
         failing_targets: context.failing_targets(),
         failed_moves: context.circuits.pairs.failed_moves(),
+        duplicate_nodes: duplicate_nodes(context),
     }
+}
+
+fn duplicate_nodes(context: &RelaysContext) -> BTreeMap<NodeId, DuplicateNode> {
+    let service = addresses::relay_service(&context.node.registry).and_then(|service| service.published());
+    service.map(|(relay, _)| relay.duplicate_nodes(context.node.now())).unwrap_or_default()
 }

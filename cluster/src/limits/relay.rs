@@ -40,6 +40,23 @@ pub const RELAY_SESSIONS_MAX: usize = 10_000;
 /// until they time out.
 pub const RELAY_CONNECTIONS_PER_NODE_MAX: usize = 8;
 
+/// Number of stale hellos, each while the current session is active, that prove that a node runs on two machines.
+#[doc(hidden)]
+pub const DUPLICATE_HELLOS_MIN: u32 = 3;
+
+/// How long a hello counts as evidence that a node runs on two machines. A rejected machine dials at least twice in
+/// this time.
+#[doc(hidden)]
+pub const DUPLICATE_WINDOW: Duration = Duration::from_secs(45);
+
+/// Maximum number of addresses of one node's copies that a relay remembers.
+#[doc(hidden)]
+pub const DUPLICATE_COPIES_MAX: usize = 32;
+
+/// How long a relay prefers the first of a node's two machines after it last saw both. This covers a slow reboot.
+#[doc(hidden)]
+pub const DUPLICATE_MEMORY: Duration = Duration::from_mins(10);
+
 /// Maximum number of link endpoints that one node registers with a relay. This is slightly more than the maximum number
 /// of links in a cluster.
 pub const REGISTRATIONS_PER_SESSION_MAX: usize = 4_096;

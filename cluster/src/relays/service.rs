@@ -5,7 +5,8 @@
 //! # Events and effects
 //!
 //! The actor gives each connection an ID that is never reused. For each connection it sends `Connected` once the
-//! certificate is verified, a `Request` for each request, `Activity` whenever data arrives, and one `Disconnected`.
+//! certificate is verified, its `Address`, a `Request` for each request, `Activity` whenever data arrives, and one
+//! `Disconnected`. A later connection has a higher ID.
 //!
 //! - Each `Request` gets exactly one `Reply` with its `ReplyId`, immediately or later, even if its connection has
 //!   ended. A lane request may get a `SwitchLane` instead.
@@ -39,6 +40,7 @@
 //!
 //! - A node has one session, which is the one with the highest generation. Registrations carry over to a new session.
 //!   Channels do not, because they are tied to a source address, so the node reopens them.
+//! - If two machines run as the same node, the machine that had the session first takes precedence (`duplicate.rs`).
 //! - After the policy's lease expires, the relay registers no endpoints and admits no tunnels. Sessions and channels
 //!   continue, and so do open flows.
 //! - A draining relay admits no tunnels and notifies every session. Its channels stay open as a last resort until the
@@ -74,6 +76,7 @@ use crate::{
 mod admission;
 mod channel;
 mod drain;
+mod duplicate;
 mod event;
 mod pending;
 mod records;
@@ -83,6 +86,9 @@ mod session;
 #[cfg(test)]
 mod tests;
 
+#[doc(hidden)]
+pub use duplicate::DuplicateNode;
+use duplicate::{Conflict, Origin};
 pub use event::{ChannelEnd, Effect, Event, GrantVerification, Timer};
 pub use records::{Channel, ChannelKey, Connection, Registration};
 use records::{OutgoingRequest, PendingRequest, ReplyTarget, RequestPurpose};
@@ -130,6 +136,12 @@ pub struct Relay {
     /// Extra time added to the session inactivity timeout.
     #[serde(default, with = "Since::<3>")]
     grace: Duration,
+    /// Where each connection comes from.
+    #[serde(default, with = "Since::<5>")]
+    origins: Shared<BTreeMap<u64, Origin>>,
+    /// The nodes that recently ran on two machines.
+    #[serde(default, with = "Since::<5>")]
+    conflicts: Shared<BTreeMap<NodeId, Conflict>>,
     /// The nodes whose session has ended in this turn.
     #[serde(skip)]
     ending: Vec<NodeId>,
@@ -229,6 +241,7 @@ impl Behavior for Relay {
             Event::Timer(Timer::Sweep) => self.sweep(turn, effects),
             Event::Resources { resources, is_alone } => self.shedding.measured(turn.now, resources, is_alone),
             Event::Grace { ms } => self.grace = Duration::from_millis(ms),
+            Event::Address { connection, address } => self.record_address(connection, address),
         }
         self.record_ended_sessions(turn.now);
         self.schedule_sweep(turn.now, effects);

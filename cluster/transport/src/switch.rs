@@ -330,6 +330,13 @@ impl Switch {
         }
     }
 
+    /// Returns the real address of a peer, given an address that may be the synthetic address of a TCP connection.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn real_address(&self, address: SocketAddr) -> SocketAddr {
+        self.tcp.as_ref().and_then(|tcp| tcp.peer_of(address)).unwrap_or(address)
+    }
+
     /// Returns the status of the TCP fallback listener.
     pub fn tcp_status(&self) -> TcpStatus {
         self.tcp.as_ref().map(|tcp| tcp.status()).unwrap_or_default()

@@ -1,12 +1,16 @@
 //! Tests sessions: late messages from older sessions, nodes that die and return, and hosts that are dead or only
 //! frozen.
 
+use postroad_actors::status::Status;
 use postroad_cluster::{
     id::Role,
     limits::{CALL_TIMEOUT, RELAY_CONNECTIONS_PER_NODE_MAX},
     relays::wire::session::{NodeRequest, NodeResponse},
 };
-use postroad_simulations::{network::PathCondition, world::PORT};
+use postroad_simulations::{
+    network::PathCondition,
+    world::{HostPlan, PORT},
+};
 use postroad_transport::{
     connection::Connection,
     endpoint::{ExpectedPeer, transport},
@@ -14,7 +18,9 @@ use postroad_transport::{
 };
 use tokio::time::Instant;
 
-use crate::support::{End, Fleet, NEAR_PORT, ended, ms, receive, run, seconds, send, until, within};
+use crate::support::{
+    AMS, End, FAR_PORT, Fleet, NEAR_PORT, ended, listen, ms, receive, run, seconds, send, until, within,
+};
 
 /// Another connection of a node to a relay, with the node's own certificate.
 async fn extra_connection(fleet: &Fleet, node: usize, relay: usize) -> Connection {
@@ -190,5 +196,103 @@ fn a_node_that_has_just_reloaded_does_not_report_its_relays_as_unreachable() {
             }
             assert_eq!(relays.ready, 2);
         }
+    });
+}
+
+/// Adds a host whose disk is a snapshot of another host's disk. Its node is not started yet.
+fn add_copy(fleet: &mut Fleet, original: usize) -> usize {
+    let copy = fleet.world.add(HostPlan { name: "copy", role: Role::Node });
+    for file in ["log.redb", "state.redb", "node.redb"] {
+        let bytes = fleet.world.hosts[original].disk.content(file).unwrap();
+        fleet.world.hosts[copy].disk.overwrite(file, bytes);
+    }
+    copy
+}
+
+/// Returns the message about a node that runs on two machines.
+fn duplicate_problem(status: Status) -> Option<String> {
+    status.problems.into_iter().find(|problem| problem.code == "NODE_DUPLICATE").map(|problem| problem.message)
+}
+
+// The copy's boot count is higher than, equal to, or lower than the original's, depending on the snapshot's age.
+#[test]
+fn original_keeps_its_traffic_when_a_disk_snapshot_is_started() {
+    for (is_target, restarts) in [(true, 0), (true, 1), (true, 2), (false, 0), (false, 1)] {
+        run(move || async move {
+            let case = format!("target: {is_target}, restarts: {restarts}");
+            let mut fleet = Fleet::new(61, PathCondition::default(), 2).await;
+            let original = if is_target { fleet.db } else { fleet.web };
+            let copy = add_copy(&mut fleet, original);
+            for _ in 0..restarts {
+                fleet.crash(original);
+                fleet.start(original).await;
+                fleet.settled().await;
+            }
+            fleet.start(copy).await;
+            let _stale_target = listen(&fleet.world, copy, FAR_PORT);
+            tokio::time::sleep(seconds(5)).await;
+            let welcomed = fleet.service(AMS).counters.welcomed;
+            for _ in 0..60 {
+                fleet.open().await.echo().await;
+                tokio::time::sleep(seconds(1)).await;
+                let status = fleet.fleet_status();
+                assert!(status.problems.iter().all(|problem| problem.code != "LINK_DOWN"), "{case}");
+            }
+            assert_eq!(fleet.service(AMS).counters.welcomed, welcomed, "{case}: the sessions should not flap");
+            let message = duplicate_problem(fleet.fleet_status()).expect(&case);
+            let [first, second] = [original, copy].map(|index| fleet.world.hosts[index].host.ip());
+            assert!(message.contains(&format!("at {first} and {second}")), "{case}: {message}");
+            assert!(duplicate_problem(fleet.status(copy)).is_some(), "{case}");
+
+            fleet.crash(original);
+            fleet.start(original).await;
+            fleet.settled().await;
+            tokio::time::sleep(seconds(60)).await;
+            fleet.open().await.echo().await;
+            assert!(duplicate_problem(fleet.fleet_status()).is_some(), "{case}");
+
+            fleet.crash(copy);
+            tokio::time::sleep(seconds(55)).await;
+            assert_eq!(duplicate_problem(fleet.fleet_status()), None, "{case}");
+        });
+    }
+}
+
+#[test]
+fn copy_takes_over_and_reports_once_the_original_is_gone() {
+    run(|| async {
+        let mut fleet = Fleet::new(63, PathCondition::default(), 2).await;
+        let db = fleet.db;
+        let copy = add_copy(&mut fleet, db);
+        // A relay must recognize the copy by its real address, even though each TCP connection has a synthetic one.
+        crate::tcp_fallback::block_udp(&fleet.world, copy, true);
+        fleet.start(copy).await;
+        tokio::time::sleep(seconds(30)).await;
+        let message = duplicate_problem(fleet.fleet_status()).unwrap();
+        assert!(message.contains(&fleet.world.hosts[copy].host.ip().to_string()), "{message}");
+        crate::tcp_fallback::block_udp(&fleet.world, copy, false);
+        assert!(fleet.relays.iter().all(|relay| !fleet.session_is_up(copy, *relay)));
+        fleet.crash(db);
+        let is_connected = || fleet.relays.iter().all(|relay| fleet.session_is_up(copy, *relay));
+        until("the copy is admitted", seconds(31), is_connected).await;
+        tokio::time::sleep(seconds(50)).await;
+        let problems = fleet.fleet_status().problems;
+        let has = |code: &str| problems.iter().any(|problem| problem.code == code);
+        assert!(!has("NODE_DUPLICATE") && !has("NODE_SILENT"), "{problems:?}");
+    });
+}
+
+#[test]
+fn moved_disk_is_admitted_immediately_and_not_reported() {
+    run(|| async {
+        let mut fleet = Fleet::new(62, PathCondition::default(), 2).await;
+        let db = fleet.db;
+        fleet.crash(db);
+        let moved = add_copy(&mut fleet, db);
+        fleet.start(moved).await;
+        let is_connected = || fleet.relays.iter().all(|relay| fleet.session_is_up(moved, *relay));
+        until("the new machine is admitted", seconds(1), is_connected).await;
+        tokio::time::sleep(seconds(20)).await;
+        assert_eq!(duplicate_problem(fleet.fleet_status()), None);
     });
 }

@@ -3,7 +3,10 @@
 //! Such a relay sends no reports. The control nodes recognize it by the reason that it gives for rejecting their
 //! sessions.
 
-use postroad_cluster::{id::NodeId, relays::session::failure::SessionFailure};
+use postroad_cluster::{
+    id::NodeId,
+    relays::session::failure::{RUNS_ELSEWHERE, SessionFailure},
+};
 use postroad_core::level::Level;
 
 use crate::{
@@ -18,7 +21,11 @@ const REFUSED_AS_REVOKED: &str = "the relay refuses this node as revoked";
 /// Returns the reason that a node reports for a relay without a session. More specific reasons would change the report
 /// on every dial.
 pub(in crate::relays) fn reported_reason(last_error: Option<&str>) -> &'static str {
-    if last_error.is_some_and(is_revoked) { REFUSED_AS_REVOKED } else { "no session is established" }
+    match last_error {
+        Some(error) if is_revoked(error) => REFUSED_AS_REVOKED,
+        Some(error) if SessionFailure(error).is_refused_as_duplicate() => RUNS_ELSEWHERE,
+        _ => "no session is established",
+    }
 }
 
 pub(super) fn is_revoked(session_error: &str) -> bool {

@@ -1,5 +1,7 @@
 //! Defines the events, effects and timers of the relay service.
 
+use core::net::SocketAddr;
+
 use postroad_core::{
     behavior::{DeliveryClass, ReplyId},
     time::WallTime,
@@ -112,6 +114,9 @@ pub enum Event {
     /// Sets the extra time that inactive nodes get while the relay is lagging.
     #[doc(hidden)]
     Grace { ms: u64 },
+    /// The source address of a connection. It follows `Connected`.
+    #[doc(hidden)]
+    Address { connection: u64, address: SocketAddr },
 }
 
 /// The timers of the relay service.
@@ -204,6 +209,7 @@ impl postroad_core::behavior::Event for Event {
             Self::Timer(_) => "timer",
             Self::Resources { .. } => "resources",
             Self::Grace { .. } => "grace",
+            Self::Address { .. } => "address",
         }
     }
 

@@ -62,7 +62,7 @@ impl Relay {
         };
         let tunnel_request = |tunnels, link, generation| TunnelRequest { consumer: node, tunnels, link, generation };
         match *request {
-            NodeRequest::Hello { session } => self.hello(asker, session, effects),
+            NodeRequest::Hello { session } => self.hello(turn, asker, session, effects),
             NodeRequest::Register { link, generation, .. } => self.register(turn, node, link, generation, grant),
             NodeRequest::Admit { tunnel, link, generation, .. } => {
                 self.admit(turn, asker, &tunnel_request(TunnelCount::One(tunnel), link, generation), grant, effects)

@@ -6,7 +6,7 @@ use postroad_core::{behavior::Turn, collect::Collect, time::MonotonicTime};
 
 use super::{
     ActivePolicy, Connection, Effect, OutgoingRequest, Relay, ReplyTarget, RequestPurpose, Step, Timer, absent_error,
-    ended,
+    duplicate::Precedence, ended,
 };
 use crate::{
     id::{Generation, NodeId, PublicKeyBytes},
@@ -62,8 +62,15 @@ impl Relay {
         }
     }
 
-    /// Handles a hello. A newer session replaces the node's older one, and any other session is rejected.
-    pub(super) fn hello(&mut self, asker: ReplyTarget, session: Generation, effects: &mut Vec<Effect>) -> Step {
+    /// Handles a hello. A newer session replaces the node's older one, and any other session is rejected, unless the
+    /// node runs on two machines.
+    pub(super) fn hello(
+        &mut self,
+        turn: Turn,
+        asker: ReplyTarget,
+        session: Generation,
+        effects: &mut Vec<Effect>,
+    ) -> Step {
         let Some(known) = self.connections.get(&asker.connection) else {
             return Step::Respond(NodeResponse::Refused(ended("the session has ended")));
         };
@@ -80,6 +87,15 @@ impl Relay {
                 NodeResponse::Refused(ended(&format!("this session is {mine} and cannot become {session}")))
             });
         }
+        match self.precedence(turn.now, node, asker.connection, session) {
+            Some(Precedence::Reject(reason)) => return Step::Respond(NodeResponse::Refused(ended(&reason))),
+            Some(Precedence::Regain(reason)) => {
+                if let Some(old) = self.sessions.get(&node).copied() {
+                    self.replace(old, reason, effects);
+                }
+            }
+            None => {}
+        }
         if let Some(old) = self.sessions.get(&node).copied() {
             let there = self.connections.get(&old).and_then(|old| old.session);
             if there >= Some(session) {
@@ -87,7 +103,8 @@ impl Relay {
                 effects.push(Effect::CloseSession { connection: asker.connection, reason: found.clone() });
                 return Step::Respond(NodeResponse::Refused(ended(&found)));
             }
-            self.replace(old, session, effects);
+            self.record_replacement(turn.now, old, asker.connection);
+            self.replace(old, format!("replaced by the node's newer session {session}"), effects);
         }
         self.sessions.insert(node, asker.connection);
         self.ended.remove(&node);
@@ -103,8 +120,7 @@ impl Relay {
     }
 
     /// Replaces a session. Its registrations carry over to the newer session, and its channels are closed.
-    fn replace(&mut self, old: u64, by: Generation, effects: &mut Vec<Effect>) {
-        let reason = format!("replaced by the node's newer session {by}");
+    fn replace(&mut self, old: u64, reason: String, effects: &mut Vec<Effect>) {
         self.counters.replaced += 1;
         if crate::mutation::accepts_stale_goodbyes() {
             if let Some(known) = self.connections.get_mut(&old) {
@@ -162,6 +178,7 @@ impl Relay {
     /// Forgets a connection, closes its channels and settles every request from or to it.
     fn leave_connection(&mut self, connection: u64, reason: &str, effects: &mut Vec<Effect>) {
         let Some(known) = self.connections.remove(&connection) else { return };
+        self.remove_origin(connection, &known);
         if self.sessions.get(&known.node) == Some(&connection) {
             self.sessions.remove(&known.node);
             self.ending.push(known.node);

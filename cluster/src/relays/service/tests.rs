@@ -1,5 +1,6 @@
 //! Table tests of the relay service, and property tests over arbitrary event orders.
 
+mod duplicate;
 mod grace;
 mod returning;
 

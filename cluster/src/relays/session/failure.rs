@@ -15,6 +15,11 @@ const ANOTHER_KEY: &str = "another key";
 #[doc(hidden)]
 pub const WAS_REVOKED: &str = " was revoked";
 
+/// How a relay begins the reason for rejecting the second of two machines that run as the same node. The second machine
+/// recognizes this text, and stops sending reports.
+#[doc(hidden)]
+pub const RUNS_ELSEWHERE: &str = "this node is already running on another machine";
+
 /// A peer's key differs from the key that the cluster has on record.
 #[derive(Clone, Copy, Debug)]
 pub enum WrongKey {
@@ -67,6 +72,13 @@ impl SessionFailure<'_> {
     #[must_use]
     pub fn is_about_revocation(self) -> bool {
         self.0.contains(WAS_REVOKED)
+    }
+
+    /// Whether the relay rejected this machine because another machine runs as the same node.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_refused_as_duplicate(self) -> bool {
+        self.0.contains(RUNS_ELSEWHERE)
     }
 
     /// Whether the relay has no usable policy, or one that does not admit the node.

@@ -87,7 +87,7 @@ impl Streams {
 
 #[derive(Debug)]
 struct Stream {
-    host: IpAddr,
+    peer: SocketAddr,
     outbox: Arc<Outbox>,
     /// The cluster node that has authenticated over this connection.
     member: Option<NodeId>,
@@ -156,6 +156,12 @@ impl ListeningSocket {
         }
     }
 
+    /// Returns the real address behind the synthetic address of an open TCP connection.
+    pub(crate) fn peer_of(&self, address: SocketAddr) -> Option<SocketAddr> {
+        let number = number_of(TCP_PEERS, address)?;
+        self.shared.streams().open.get(&number).map(|stream| stream.peer)
+    }
+
     /// Passes an end of a lane to the switch, as if it had connected.
     pub(crate) async fn pass_lane(&self, lane: ArrivingLane) {
         self.shared.pass_lane(lane).await;
@@ -181,15 +187,16 @@ impl Shared {
         self.clock.sleep_until(self.clock.now().saturating_add(duration))
     }
 
-    /// Admits a connection from `host`. At the connection limit, it evicts the oldest unauthenticated connection, or
+    /// Admits a connection from `peer`. At the connection limit, it evicts the oldest unauthenticated connection, or
     /// returns `None` if there is none.
-    fn admit(self: &Arc<Self>, host: IpAddr) -> Option<(StreamGuard, Arc<Outbox>, Arc<Notify>)> {
+    fn admit(self: &Arc<Self>, peer: SocketAddr) -> Option<(StreamGuard, Arc<Outbox>, Arc<Notify>)> {
+        let is_same_host = |stream: &Stream| host_of(stream.peer.ip()) == host_of(peer.ip());
         let mut streams = self.streams();
-        let own = streams.open.values().filter(|stream| stream.host == host).count();
+        let own = streams.open.values().filter(|stream| is_same_host(stream)).count();
         let host_is_full = own >= TCP_STREAMS_PER_HOST_MAX;
         if streams.open.len() >= TCP_STREAMS_MAX || host_is_full {
             let is_evictable =
-                |(_, stream): &(&u64, &Stream)| stream.member.is_none() && (!host_is_full || stream.host == host);
+                |(_, stream): &(&u64, &Stream)| stream.member.is_none() && (!host_is_full || is_same_host(stream));
             let number = *streams.open.iter().find(is_evictable)?.0;
             streams.open.remove(&number)?.evicted.notify_one();
         }
@@ -197,7 +204,7 @@ impl Shared {
         let number = streams.last;
         let outbox = Arc::<Outbox>::default();
         let evicted = Arc::<Notify>::default();
-        let stream = Stream { host, outbox: Arc::clone(&outbox), member: None, evicted: Arc::clone(&evicted) };
+        let stream = Stream { peer, outbox: Arc::clone(&outbox), member: None, evicted: Arc::clone(&evicted) };
         streams.open.insert(number, stream);
         Some((StreamGuard { shared: Arc::clone(self), number }, outbox, evicted))
     }
@@ -242,7 +249,7 @@ async fn accept(shared: &Arc<Shared>, listener: &dyn TcpListener) {
 
 async fn serve(shared: Arc<Shared>, mut tcp: TcpStream) {
     let peer = canonical(tcp.peer);
-    let Some((guard, outbox, evicted)) = shared.admit(host_of(peer.ip())) else {
+    let Some((guard, outbox, evicted)) = shared.admit(peer) else {
         return tracing::debug!(%peer, "too many TCP fallback connections");
     };
     let purpose = tokio::select! {
@@ -360,7 +367,7 @@ mod tests {
         let mut streams = Streams::default();
         for number in 0..10 {
             let (outbox, evicted) = Default::default();
-            streams.open.insert(number, Stream { host: [127, 0, 0, 1].into(), outbox, member: None, evicted });
+            streams.open.insert(number, Stream { peer: ([127, 0, 0, 1], 1).into(), outbox, member: None, evicted });
             streams.prove(number, NodeId(number.min(1)));
         }
         assert_eq!((0..10).filter(|number| streams.is_of_member(*number)).collect::<Vec<_>>(), [0, 6, 7, 8, 9]);
