@@ -9,8 +9,14 @@
 //! | A foreign container appeared just before the stop. | `up` or `create` with changed files |
 //! | The container was removed right after its stop, and the service has another. | `up` with a leftover container |
 //! | Someone started a foreign container, or tried to. | `up` after `stop` or `down` |
+//!
+//! The last case applies only to the services that the command included. `up db` does not start the application.
 
-use std::{collections::BTreeMap, sync::Arc, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+    time::Duration,
+};
 
 use postroad_core::{collect::Collect, time::MonotonicTime};
 
@@ -22,6 +28,9 @@ use crate::ports::{
 
 /// The longest expected delay between two steps of one Compose command, in addition to a stop timeout.
 const COMPOSE_STEP_MAX: Duration = Duration::from_secs(5);
+
+/// The longest expected delay between Compose creating a container and starting the first container of that command.
+const COMPOSE_START_MAX: Duration = Duration::from_mins(1);
 
 /// How long a service stays stopped after Compose appears to replace it. If the command was really
 /// `docker compose down`, it has removed the foreign containers by then, and the service is not restarted.
@@ -46,6 +55,8 @@ pub(super) struct Foreign {
     removed: BTreeMap<String, (ForeignContainer, MonotonicTime)>,
     /// When each running service last got a new foreign container.
     appeared_at: BTreeMap<String, MonotonicTime>,
+    /// When each stopped service last got a new foreign container.
+    created_at: BTreeMap<String, MonotonicTime>,
     /// When each service was last stopped manually.
     stopped_at: BTreeMap<String, MonotonicTime>,
     /// When each service that Compose is replacing starts again.
@@ -93,7 +104,7 @@ impl Services {
     /// Processes the engine's list of foreign containers, and returns whether it has changed.
     pub(in super::super) fn note_foreign(&mut self, now: MonotonicTime, listed: &[ForeignContainer]) -> bool {
         let before = self.foreign.listed.replace(listed.to_vec());
-        let mut is_started = false;
+        let mut started = Vec::new();
         for container in listed {
             let known = before.iter().flatten().find(|known| known.id == container.id);
             if known == Some(container) {
@@ -101,9 +112,15 @@ impl Services {
             }
             // A failed start in the first list may be arbitrarily old, so it does not count as a new attempt.
             let has_new_failure = container.has_failed_start && known.is_none_or(|known| !known.has_failed_start);
-            is_started |= container.state == ForeignState::Running || (has_new_failure && before.is_some());
-            if before.is_some() && known.is_none() && !self.stopped.contains_key(&container.service) {
-                self.foreign.appeared_at.insert(container.service.clone(), now);
+            if container.state == ForeignState::Running || (has_new_failure && before.is_some()) {
+                started.push(container);
+            }
+            if before.is_some() && known.is_none() {
+                if !self.stopped.contains_key(&container.service) {
+                    self.foreign.appeared_at.insert(container.service.clone(), now);
+                } else if !container.is_adopted {
+                    self.foreign.created_at.insert(container.service.clone(), now);
+                }
             }
             // A blocked container releases its name, so retry any pending rename of our containers immediately.
             for own in self.containers.iter().filter(|own| own.service == container.service) {
@@ -112,17 +129,28 @@ impl Services {
                 }
             }
         }
-        if is_started {
-            // Compose aborts at its first error, so it may not have reached all services that it was going to start.
-            for name in self.stopped.keys().cloned().collect::<Vec<_>>() {
-                let needs = self.dependencies(&name);
-                let mut created = listed.iter().filter(|container| !container.is_adopted);
-                if created.any(|container| container.service == name || needs.contains(&container.service)) {
-                    self.clear_stop(&name);
-                }
-            }
+        if !started.is_empty() {
+            self.clear_stops_for_start(now, &started);
         }
         before.unwrap_or_default() != listed
+    }
+
+    /// Clears the stops of the services that a Compose command was starting when it tried to start these containers.
+    fn clear_stops_for_start(&mut self, now: MonotonicTime, started: &[&ForeignContainer]) {
+        let created = started.iter().filter(|container| !container.is_adopted);
+        let attempted: BTreeSet<String> = created.map(|container| container.service.clone()).collect_set();
+        let mut included = attempted.clone();
+        // Compose creates all containers before it starts any, and aborts at its first error. It may therefore not have
+        // reached the other services that it created containers for, or their dependencies.
+        for (name, at) in std::mem::take(&mut self.foreign.created_at) {
+            if now.duration_since(at) <= COMPOSE_START_MAX && !attempted.contains(&name) {
+                included.extend(self.dependencies(&name));
+                included.insert(name);
+            }
+        }
+        for name in included {
+            self.clear_stop(&name);
+        }
     }
 
     pub(in super::super) fn note_foreign_removed(&mut self, now: MonotonicTime, container: ForeignContainer) {
@@ -132,6 +160,7 @@ impl Services {
     /// Records that someone stopped a container of this service.
     pub(super) fn note_manual_stop(&mut self, now: MonotonicTime, service: &str) {
         self.foreign.stopped_at.insert(service.to_owned(), now);
+        self.foreign.created_at.remove(service);
         let appeared_at = self.foreign.appeared_at.remove(service);
         if appeared_at.is_some_and(|at| now.duration_since(at) <= self.replacement_time(service)) {
             self.foreign.resume_at.insert(service.to_owned(), now.saturating_add(RESUME_DELAY));

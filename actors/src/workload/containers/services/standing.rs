@@ -206,8 +206,12 @@ impl Services {
 
     /// The current problem of a service, if any.
     pub(super) fn problem(&self, service: &Service) -> Option<String> {
-        let fault = self.service_records.get(&service.name).and_then(|record| record.fault.clone());
-        self.why_stopped(&service.name).or(fault).or_else(|| self.desired(&service.name).find_map(container_problem))
+        let name = &service.name;
+        let fault = self.service_records.get(name).and_then(|record| record.fault.clone());
+        // The fault of an earlier run is not cleared while a container is paused, and must not hide that state.
+        let paused = self.desired(name).find(|container| matches!(container.state, ContainerState::Other(_)));
+        let current = self.why_stopped(name).or_else(|| paused.and_then(container_problem));
+        current.or(fault).or_else(|| self.desired(name).find_map(container_problem))
     }
 
     /// How long each service may have to wait for the health checks of others, in the order of `all`.

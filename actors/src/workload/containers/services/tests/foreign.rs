@@ -80,6 +80,52 @@ fn service_restarts_after_compose_up_but_not_after_compose_stop_or_down() {
 }
 
 #[test]
+fn compose_command_starts_only_the_stopped_services_that_it_includes() {
+    // Each event creates a foreign container for a service (`+`), or tries to start that container (`!`).
+    for (case, events, expected) in [
+        ("up db", "+db !db", "db"),
+        ("up db with an old leftover of web", "+web wait +db !db", "db"),
+        ("up that aborts at db", "+db +web +worker !db", "db web worker"),
+        ("up --no-deps worker", "+worker !worker", "worker"),
+        ("up that aborts before the unchanged db", "+web +worker !worker", "db web worker"),
+    ] {
+        let mut bench = Bench::running();
+        let mut listed: Vec<ForeignContainer> = Vec::new();
+        bench.services.note_foreign(bench.now(), &listed);
+        for service in ["web", "worker", "db"] {
+            bench.interrupt(service, ExitCause::Manual).steps();
+        }
+        for event in events.split(' ') {
+            match event.split_at(1) {
+                ("+", service) => listed.push(ForeignContainer {
+                    id: service.to_owned(),
+                    service: service.to_owned(),
+                    state: ForeignState::Blocked,
+                    ..ForeignContainer::default()
+                }),
+                ("!", service) => listed.iter_mut().find(|other| other.id == service).unwrap().has_failed_start = true,
+                _ => bench.seconds += 600,
+            }
+            bench.services.note_foreign(bench.now(), &listed);
+            bench.steps();
+        }
+        let running: Vec<&str> = ["db", "web", "worker"].into_iter().filter(|service| bench.runs(service)).collect();
+        assert_eq!(running.join(" "), expected, "{case}");
+    }
+}
+
+#[test]
+fn paused_service_is_reported_as_paused_even_after_a_crash() {
+    let mut bench = Bench::running();
+    bench.exit("web", 1).steps();
+    bench.wait(5).steps();
+    assert!(bench.runs("web"));
+    bench.newest("web").state = ContainerState::Other("paused".to_owned());
+    bench.steps();
+    assert_eq!(bench.state("web"), "is paused");
+}
+
+#[test]
 fn containers_are_not_recreated_after_compose_down() {
     let mut bench = Bench::running();
     bench.services.workload = "shop".to_owned();
