@@ -79,7 +79,14 @@ pub(super) fn read(found: &mut Description, model: &Value, lines: &Lines, variab
                     }
                     Err(reason) => {
                         let message = format!("{kind}.{source} has no value for the service {name}: {reason}");
-                        let hint = format!("Correct {kind}.{source}, or remove it from {}", lines.place(name, kind));
+                        let place = lines.place(name, kind);
+                        let hint = if Path::new(text(&model[kind][source]["file"])).is_dir() {
+                            format!(
+                                "Remove it from {place}, and add the directory to volumes as a read-only bind mount"
+                            )
+                        } else {
+                            format!("Correct {kind}.{source}, or remove it from {place}")
+                        };
                         found.add_obstacle(COMPOSE_INVALID, message, hint);
                     }
                 }
