@@ -3,15 +3,13 @@
 use std::{
     collections::{BTreeMap, BTreeSet},
     fmt,
-    fs::{self, DirBuilder, File},
-    io::{self, Write as _},
+    fs::DirBuilder,
     os::unix::fs::DirBuilderExt as _,
     path::{Path, PathBuf},
     sync::{Arc, Mutex},
     time::Duration,
 };
 
-use data_encoding::HEXLOWER;
 use futures_util::future::select;
 use hyper::StatusCode;
 use postroad_actors::ports::{
@@ -31,8 +29,8 @@ use postroad_cluster::{
     id::Name,
     workload::{container::PinnedImage, lease::Epoch, preparer::VolumeClaims},
 };
-use postroad_core::{collect::Collect, time::Entropy as _};
-use postroad_host::{config::Workload, output::errors::Failure, system::entropy::SystemEntropy};
+use postroad_core::collect::Collect;
+use postroad_host::{config::Workload, output::errors::Failure};
 use postroad_runtime::locks::lock;
 use serde_json::{Value, json};
 
@@ -52,6 +50,7 @@ use super::{
     inspect::{self, CONTAINERS, NETWORKS},
     mounts::{
         claims::StoredClaims,
+        disks::RecordedDisks,
         request::scratch,
         storage::{self, Storage},
     },
@@ -64,6 +63,7 @@ use crate::workload::output_log;
 
 mod data;
 mod foreign;
+mod owner;
 mod services;
 mod volumes;
 
@@ -99,6 +99,7 @@ struct Shared {
     passed: Mutex<BTreeSet<[u8; 32]>>,
     /// Locked while dry-run containers exist, because all dry runs of a workload use the same container name.
     trial: tokio::sync::Mutex<()>,
+    disks: RecordedDisks,
     claims: StoredClaims,
     /// Whether the volume claims have been updated from a cluster snapshot since the node started. The lock also
     /// serializes changes to the holder containers, which protect the claimed volumes from pruning.
@@ -118,28 +119,6 @@ impl fmt::Debug for SystemEngine {
     }
 }
 
-/// Loads or generates the owner ID, which the node sets as a label on every engine object that it creates. The ID is
-/// random, so that a node that rejoins does not mistake containers from its previous membership for its own.
-fn owner(directory: &Path) -> io::Result<String> {
-    let path = directory.join(OWNER_FILE);
-    match fs::read_to_string(&path) {
-        Ok(known) if HEXLOWER.decode(known.as_bytes()).is_ok_and(|bytes| !bytes.is_empty()) => return Ok(known),
-        Ok(_) => return Err(io::Error::other(format!("{} is corrupt", path.display()))),
-        Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
-        Err(_) => {}
-    }
-    let mut bytes = [0; 8];
-    SystemEntropy.fill(&mut bytes);
-    let owner = HEXLOWER.encode(&bytes);
-    let new = path.with_extension("new");
-    let mut file = File::create(&new)?;
-    file.write_all(owner.as_bytes())?;
-    file.sync_all()?;
-    fs::rename(new, path)?;
-    File::open(directory)?.sync_all()?;
-    Ok(owner)
-}
-
 impl SystemEngine {
     /// Sets up the engine port for the node with this data directory. It sends no requests, so the engine does not have
     /// to be running yet.
@@ -152,7 +131,7 @@ impl SystemEngine {
         let gate = std::path::absolute(&directory).unwrap_or_else(|_| directory.clone()).join("trial");
         let created =
             [&positions, &gate].iter().try_for_each(|path| DirBuilder::new().recursive(true).mode(0o700).create(path));
-        let owner = created.and_then(|()| owner(&directory)).map_err(|error| {
+        let owner = created.and_then(|()| owner::load_or_generate(&directory)).map_err(|error| {
             let message = format!("could not use the directory {}: {error}", directory.display());
             Failure::failed("COPIES", message).hint("Check the directory's owner and the disk")
         })?;
@@ -173,6 +152,7 @@ impl SystemEngine {
             info: Mutex::default(),
             passed: Mutex::default(),
             trial: tokio::sync::Mutex::default(),
+            disks: RecordedDisks::new(absolute.join(DIRECTORY).join("disks")),
             claims: StoredClaims::open(directory.join("volumes.json")),
             has_claims: tokio::sync::Mutex::default(),
             trial_gate: gate.display().to_string(),
@@ -237,6 +217,8 @@ impl Shared {
     }
 
     async fn prepare(&self, plan: &ContainerPlan, peers: Option<&dyn ImagePeers>) -> Result<(), EngineError> {
+        // Check the disks first. If the engine's own disk is not mounted, its images and volumes only seem to be gone.
+        self.disks.check(&self.client, plan).await?;
         // Check the ports before pulling, because this host may become the owner during the pull.
         let has_ports = ports::check(plan).await;
         let ensure_images = self.ensure_images(plan, peers).await?;
@@ -377,6 +359,7 @@ impl Engine for SystemEngine {
 
     fn create(&self, plan: Arc<ContainerPlan>, epoch: Epoch, gate: Gate) -> EngineFuture<()> {
         self.with(|shared| async move {
+            shared.disks.check(&shared.client, &plan).await?;
             let ensure_images = shared.ensure_images(&plan, None).await?;
             create(&shared.client, &shared.tool, &shared.setup(&plan, epoch, Some(&gate), &ensure_images)).await
         })
@@ -392,6 +375,7 @@ impl Engine for SystemEngine {
         requested: OneOffContainer,
     ) -> EngineFuture<(String, StartedCommand)> {
         self.with(|shared| async move {
+            shared.disks.check(&shared.client, &plan).await?;
             let ensure_images = shared.ensure_images(&plan, None).await?;
             let setup = shared.setup(&plan, requested.name, Some(&requested.gate), &ensure_images);
             super::one_off::start(&shared.client, &shared.tool, setup, &requested).await

@@ -1,11 +1,10 @@
 //! Finds `host` mounts and external networks that have disappeared from a standby. A standby runs no container that
 //! uses them, so a prune can remove them long after the standby's dry run passed.
 
-use std::{path::Path, time::Duration};
+use std::path::Path;
 
 use postroad_actors::ports::engine::{ContainerPlan, EngineError};
 use postroad_cluster::workload::container::mount::{MountKind, MountOrigin};
-use tokio::{sync::Semaphore, task::spawn_blocking, time::timeout};
 
 use super::{
     contents::{Contents, Networks},
@@ -15,12 +14,6 @@ use crate::workload::docker::{
     client::Client,
     mounts::{request::has_volume, unmounted},
 };
-
-/// The timeout for checking a path. On a network share, the check may hang forever.
-const PATH_CHECK_TIMEOUT: Duration = Duration::from_secs(5);
-
-/// Limits concurrent path checks, because each hung check ties up a thread.
-static PATH_CHECKS: Semaphore = Semaphore::const_new(8);
 
 /// Lists the mount sources and networks that appear to be missing. The caller must confirm this with a dry run, because
 /// the engine may see different paths than the node.
@@ -61,11 +54,9 @@ fn shared_networks(plan: &ContainerPlan) -> Networks {
 
 /// Returns whether a path is missing. A path that cannot be checked in time counts as present.
 async fn is_path_missing(path: String) -> bool {
-    let Ok(permit) = PATH_CHECKS.try_acquire() else { return false };
-    let check = spawn_blocking(move || {
-        let _permit = permit;
+    let check = unmounted::check_in_time(move || {
         let path = Path::new(&path);
         unmounted::unmounted_point(path, MountKind::Host).is_some() || matches!(path.try_exists(), Ok(false))
     });
-    matches!(timeout(PATH_CHECK_TIMEOUT, check).await, Ok(Ok(true)))
+    check.await.unwrap_or(false)
 }
