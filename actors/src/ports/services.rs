@@ -24,6 +24,7 @@ use postroad_cluster::{
 use postroad_core::time::MonotonicTime;
 use postroad_transport::network::{Pending, TcpStream};
 use serde::{Deserialize, Serialize};
+use serde_json::Value;
 
 use super::engine::{
     Container, ContainerPlan, ContainerState, EngineError, EngineFuture, ExecOutput, Gate, WakeFuture,
@@ -88,6 +89,20 @@ pub trait ProjectEngine: Send + Sync + fmt::Debug {
     fn export(&self, _plan: Arc<ContainerPlan>) -> EngineFuture<String> {
         Box::pin(ready(Err(EngineError::refused("this engine does not support exporting Compose files"))))
     }
+
+    /// Waits a limited time for the node to clean up after a removed workload. Returns whether it has finished.
+    fn await_removal(&self, _workload: Name) -> EngineFuture<bool> {
+        Box::pin(ready(Ok(true)))
+    }
+
+    /// Lists those of the networks and volumes that already exist with other settings. Both maps are keyed by name.
+    fn find_outdated(
+        &self,
+        _networks: BTreeMap<String, Value>,
+        _volumes: BTreeMap<String, Value>,
+    ) -> EngineFuture<Vec<String>> {
+        Box::pin(ready(Ok(Vec::new())))
+    }
 }
 
 /// The epoch, gate and lifetime with which the containers of one replica are created.
@@ -113,6 +128,8 @@ pub struct Part {
     pub others: BTreeMap<String, String>,
     /// The Compose project of the replica's earlier containers, if it has had any.
     pub project: Option<String>,
+    /// Whether the plan's revision is not proven yet. If so, a network that cannot get its new settings is an error.
+    pub is_deploying: bool,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

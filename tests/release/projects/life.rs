@@ -99,7 +99,82 @@ fn remove(env: &EngineEnv, engine: &Engine) {
     workload(env, "stop blog");
     workload(env, "remove blog --yes");
     let left = "docker ps --all --quiet; docker network ls --quiet --filter name=blog_default";
-    env.eventually("its containers and its network are gone", || engine.run(left).is_empty());
+    assert_eq!(engine.run(left), "", "Compose can start the project only after its containers and network are gone");
+}
+
+#[test]
+fn changed_network_is_applied_or_the_deploy_fails() {
+    let Some(env) = new_env(1) else { return };
+    let engine = env.engine(0);
+    let project = |web: &str, network: &str| {
+        let web = format!("{{ image: 'web:1', networks: [back], {web} }}");
+        let db = "{ image: 'web:1', networks: [back] }";
+        format!("services: {{ web: {web}, db: {db} }}\nnetworks: {{ back: {{ {network} }} }}")
+    };
+    let set = |web: &str, network: &str| {
+        env.hosts.cli(0, &format!("workload set blog --compose {}", write(&env, &project(web, network))))
+    };
+    let is_internal = |name: &str| engine.run(&format!("docker network inspect --format {{{{.Internal}}}} {name}"));
+    add(&env, &project("", "internal: false"));
+
+    engine.run("docker run --detach --pull never --name outside --network blog_back web:1");
+    let failed = set("", "internal: true");
+    assert!(failed.exit != 0 && failed.text.contains("until you disconnect outside"), "{}", failed.text);
+    engine.run("docker rm --force outside");
+    set("", "internal: true").done();
+    assert_eq!(is_internal("blog_back"), "true");
+
+    // The old container keeps the network in use.
+    let starts_first = "deploy: { update_config: { order: start-first } }";
+    set(starts_first, "internal: true").done();
+    let failed = set(starts_first, "internal: false");
+    assert!(failed.exit != 0 && failed.text.contains("Stop the workload"), "{}", failed.text);
+
+    set("", "name: backend").done();
+    let error = set("", "name: backend, internal: true").failed(3, "WORKLOAD_INVALID");
+    assert!(error.contains("docker network rm backend"), "{error}");
+    workload(&env, "stop blog");
+    engine.run("docker network rm backend");
+    set("", "name: backend, internal: true").done();
+    workload(&env, "start blog");
+    assert_eq!(is_internal("backend"), "true");
+    assert_eq!(engine.running(), ["blog-db-1", "blog-web-1"]);
+}
+
+#[test]
+fn changed_volume_options_cause_a_warning() {
+    let Some(env) = new_env(1) else { return };
+    let project = |directory: &str| {
+        let device = env.hosts.path(directory);
+        fs::create_dir_all(&device).unwrap();
+        let data = format!("{{ driver_opts: {{ type: none, o: bind, device: '{}' }} }}", device.display());
+        format!("services: {{ web: {{ image: 'web:1', volumes: ['data:/data'] }} }}\nvolumes: {{ data: {data} }}")
+    };
+    add(&env, &project("first"));
+    for (directory, expected) in [("first", false), ("second", true)] {
+        let output = env.hosts.cli(0, &format!("workload set blog --compose {}", write(&env, &project(directory))));
+        assert_eq!(output.text.contains("driver_opts of the volume blog_data"), expected, "{}", output.text);
+        output.done();
+    }
+}
+
+#[test]
+fn compose_up_for_the_database_does_not_start_the_application() {
+    let Some(env) = blog(false) else { return };
+    let engine = env.engine(0);
+    let compose = format!("docker-compose --file {}", write(&env, BLOG));
+    engine.run(&format!("{compose} down"));
+    env.eventually("the status reports the manual stop", || {
+        env.hosts.cli(0, "status").text.contains("postroad workload restart blog")
+    });
+    // Compose fails if the node blocks the new container before it starts.
+    let _ = engine.try_run(&format!("{compose} up --detach --pull never db"));
+    env.eventually("Postroad runs its own database", || {
+        engine.try_run("docker ps --quiet --filter label=postroad.workload=blog").is_ok_and(|ids| !ids.is_empty())
+    });
+    // This is longer than any delay after which the node creates or starts containers.
+    sleep(Duration::from_secs(18));
+    assert_eq!(engine.running(), ["blog-db"]);
 }
 
 #[test]

@@ -85,6 +85,34 @@ pub fn outline(definition: &Definition) -> Value {
     json!({ "name": project.origin.project, "services": project.services })
 }
 
+/// A bridge network of a project.
+#[doc(hidden)]
+#[derive(Debug)]
+pub struct DeclaredNetwork {
+    /// Its key in the Compose files.
+    pub key: String,
+    /// Its name on the engine.
+    pub name: String,
+    /// Whether the definition stores it as a private network of the project, under its key instead of its name.
+    pub is_private: bool,
+    pub settings: Value,
+}
+
+/// Lists the networks that a host creates for a definition, whose Compose project has this name on the host.
+#[doc(hidden)]
+pub fn networks(definition: &Definition, project_name: &str) -> Vec<DeclaredNetwork> {
+    let Ok(Contents::Project(mut project)) = Contents::decode(definition) else { return Vec::new() };
+    let private = project.own_networks.clone();
+    project.join_networks_of(project_name);
+    let mut all = Vec::new();
+    for (key, name) in project.network_names {
+        if let Some(Some(bridge)) = project.networks.get(&name) {
+            all.push(DeclaredNetwork { is_private: private.contains_key(&key), settings: json!(bridge), key, name });
+        }
+    }
+    all
+}
+
 /// Removes `start-first` from a project's definition. Returns the new definition and the services that had the setting,
 /// or `None` if no service had it.
 #[doc(hidden)]

@@ -5,6 +5,8 @@
 //! - `networks`: manages the project's own networks
 //! - `foreign`: finds the containers that someone else created for the project, and blocks them from starting
 //! - `exits`: determines why a container exited
+//! - `removal`: waits until a removed project's containers and networks are gone
+//! - `outdated`: finds the networks and volumes that exist with other settings
 //! - `notes`: stores project state on the host and with the project's data
 //! - `export`: writes a Compose file that runs the project without Postroad
 
@@ -15,3 +17,5 @@ pub(super) mod foreign;
 pub(super) mod naming;
 mod networks;
 pub(super) mod notes;
+pub(super) mod outdated;
+pub(super) mod removal;

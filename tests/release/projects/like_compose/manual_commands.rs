@@ -241,9 +241,6 @@ fn a_leftover_keeps_its_files_and_cannot_start_until_the_workload_is_removed() {
 
     shop.workload("stop shop");
     shop.workload("remove shop --yes");
-    shop.env.eventually("the leftover is unblocked", || {
-        !shop.engine().inspect(leftover)["NetworkSettings"]["Networks"].to_string().contains("blocked-by")
-    });
     shop.compose("up --detach").unwrap();
     shop.had_one_writer();
 }

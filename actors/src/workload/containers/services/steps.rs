@@ -94,7 +94,8 @@ impl Services {
     }
 
     pub(super) fn due_creation(&self, now: MonotonicTime) -> Option<Step> {
-        let mut part = Part { project: self.project_name.clone(), ..Part::default() };
+        let mut part =
+            Part { project: self.project_name.clone(), is_deploying: self.timing.is_deploying, ..Part::default() };
         for service in &self.all {
             let name = &service.name;
             let is_due = self.service_records.get(name).is_some_and(|record| {

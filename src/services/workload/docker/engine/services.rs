@@ -28,7 +28,7 @@ use crate::workload::docker::{
     early_checks,
     mounts::{refill, storage::PersistentDirectory, volume::Volume},
     names::persistent_label,
-    project::{creation::Creation, exits, export::export, naming},
+    project::{creation::Creation, exits, export::export, naming, outdated, removal},
 };
 
 /// How long the engine may take to kill a container and respond, after the stop timeout has expired.
@@ -210,5 +210,17 @@ impl ProjectEngine for SystemEngine {
             let (images, info) = shared.ensure_images(&plan, None).await?;
             export(&shared.client, &plan, &images, &info, &shared.exports.join(plan.workload.as_str())).await
         })
+    }
+
+    fn await_removal(&self, workload: Name) -> EngineFuture<bool> {
+        self.with(|shared| async move { removal::wait(&shared.client, &shared.names, &workload).await })
+    }
+
+    fn find_outdated(
+        &self,
+        networks: BTreeMap<String, Value>,
+        volumes: BTreeMap<String, Value>,
+    ) -> EngineFuture<Vec<String>> {
+        self.with(|shared| async move { outdated::list(&shared.client, &shared.names, &networks, &volumes).await })
     }
 }

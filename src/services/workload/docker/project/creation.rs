@@ -76,7 +76,13 @@ impl Creation<'_> {
             }
         }
         let naming = Naming::new(setup, names, &project, part.project.take(), items(&listed));
-        networks::remove_outdated(client, names, &project, setup).await?;
+        let outdated = networks::remove_outdated(client, names, &project, setup).await?;
+        // A proven revision starts on an outdated network, because it has no other revision to fall back to.
+        if part.is_deploying
+            && let Some(network) = outdated.first()
+        {
+            return Err(networks::in_use_error(client, network, setup).await?);
+        }
         create::reserve_subnets(client, setup).await?;
         networks::create(client, &mut project, &naming.project, setup, site).await?;
         replica::clear_gate(&replica::files(&project, setup), &site.gate, items(&listed));

@@ -7,18 +7,20 @@ use postroad_actors::ports::{
     engine::{EngineError, ReplicaId},
     services::Site,
 };
+use postroad_cluster::printable::some;
 use serde_json::{Value, json};
 
+use super::{naming::listed_name, outdated::has_settings};
 use crate::workload::docker::{
     client::{Client, escaped},
     definition::{
-        contents::{Object, Project, member},
+        contents::{Object, Project, member, members},
         create::has_network,
         setup::Setup,
         subnets,
     },
     inspect::{items, text},
-    names::{COMPOSE_NETWORK, COMPOSE_PROJECT, Names, SETTINGS, persistent_label},
+    names::{COMPOSE_NETWORK, COMPOSE_PROJECT, Names, SETTINGS, WORKLOAD, persistent_label},
 };
 
 /// Creates any missing private networks, and updates the project to refer to them by name like any other network.
@@ -92,17 +94,20 @@ fn settings(network: &Object) -> String {
 /// Removes the project's networks whose settings changed, or whose subnet conflicts with another project's fixed
 /// subnet. The engine keeps networks that a running container uses. A stopped container that lost its network is
 /// replaced.
+///
+/// Returns the networks that the project needs with other settings, but that are still in use.
 pub(super) async fn remove_outdated(
     client: &Client,
     names: &Names,
     project: &Project,
     setup: &Setup<'_>,
-) -> Result<(), EngineError> {
+) -> Result<Vec<Value>, EngineError> {
     let own = ReplicaId::lasting(setup.plan.workload.clone());
     let mut fixed = Vec::new();
     for networks in subnets::fixed(setup.plan) {
         fixed.extend(networks.into_values().flatten().flat_map(|bridge| bridge.ranges));
     }
+    let mut outdated = Vec::new();
     let listed = client.get("/networks").await?;
     for network in items(&listed) {
         let labels = &network["Labels"];
@@ -113,11 +118,42 @@ pub(super) async fn remove_outdated(
         let has_changed = desired.is_none_or(|desired| settings(desired) != text(&labels[SETTINGS]));
         let is_conflicting =
             items(&network["IPAM"]["Config"]).iter().any(|range| fixed.iter().any(|other| overlap(range, other)));
-        if has_changed || is_conflicting {
-            remove_if_unused(client, network).await?;
+        if !has_changed && !is_conflicting {
+            continue;
+        }
+        let is_removed = remove_if_unused(client, network).await?;
+        // If the project now declares a shared network with this name, the current settings may already be right.
+        let shared = project.networks.get(text(&network["Name"])).and_then(Option::as_ref);
+        let needs_other_settings = desired.is_some() || shared.is_some_and(|bridge| !has_settings(network, bridge));
+        if has_changed && needs_other_settings && !is_removed {
+            outdated.push(network.clone());
         }
     }
-    Ok(())
+    Ok(outdated)
+}
+
+/// Lists the running containers that are attached to the network with this ID.
+pub(super) async fn running_containers(client: &Client, id: &str) -> Result<Vec<Value>, EngineError> {
+    let is_attached =
+        |listed: &&Value| members(&listed["NetworkSettings"]["Networks"]).any(|(_, joined)| joined["NetworkID"] == id);
+    Ok(items(&client.get("/containers/json").await?).iter().filter(is_attached).cloned().collect())
+}
+
+/// Builds the error for a network that cannot be recreated with its new settings.
+pub(super) async fn in_use_error(
+    client: &Client,
+    network: &Value,
+    setup: &Setup<'_>,
+) -> Result<EngineError, EngineError> {
+    let name = text(&network["Name"]);
+    let mut others = running_containers(client, text(&network["Id"])).await?;
+    others.retain(|listed| listed["Labels"][WORKLOAD] != setup.plan.workload.as_str());
+    Ok(EngineError::refused(if others.is_empty() {
+        format!("the network {name} cannot change while it is in use. Stop the workload, deploy, and start it again")
+    } else {
+        let others = some(others.iter().map(listed_name));
+        format!("the network {name} cannot change until you disconnect {others} from it")
+    }))
 }
 
 /// Returns whether two `IPAM.Config` entries have overlapping IPv4 subnets.
