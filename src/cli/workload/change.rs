@@ -135,6 +135,9 @@ pub(super) fn set(
     if update.warning.is_some() && passphrase::is_interactive() {
         confirm(yes, "the workload will lose the settings from the omitted Compose files")?;
     }
+    if !update.removed_files.is_empty() && passphrase::is_interactive() {
+        confirm(yes, &update.removed_files.join("\n"))?;
+    }
     if adds_standby {
         let spec = &draft.spec.clone();
         let owner = owner(&before).map_or("", String::as_str);

@@ -60,7 +60,7 @@ pub struct Supply<'a> {
 impl Draft {
     /// Pins the image from the flags, or the images of a `project` that was passed to [`Draft::define`]. `before` holds
     /// the workload's current containers. Pushed images in `supply` take precedence over images on hosts and in
-    /// registries. An unchanged service with data may keep its current image; see `kept`.
+    /// registries. A service with data may keep its current image; see `kept`.
     pub fn resolve_images(
         &mut self,
         client: &Client,
@@ -79,7 +79,12 @@ impl Draft {
             && self.spec.kind() == Some(ContainerKind::Compose)
         {
             pinned = before.map(|before| before.images.clone()).unwrap_or_default();
-            let images = other_versions(reference, &pinned)?;
+            let images = services_to_update(reference, &pinned)?;
+            for (service, image) in &pinned {
+                if image.has_repository_of(reference) && !images.contains_key(service) {
+                    self.kept_images.insert(service.clone());
+                }
+            }
             let always_pulled = update::compare(client, &self.name, String::new())?.origin.always_pulled;
             pulls.extend(always_pulled.into_iter().flatten().map(|service| (service, true)));
             images
@@ -339,21 +344,40 @@ fn push(
     Ok(Some(format!("{} cannot forward {reference} to other hosts, so push it again after you add a host", first.node)))
 }
 
-/// The project's services that run another version of this image and should be updated to it.
-fn other_versions(
+/// Selects the services that `--image` updates: those that already use this reference, or else those that run another
+/// version of the image. Services that run different versions, such as `postgres:13` and `postgres:16`, are never moved
+/// to a single version, because a rollback cannot undo an upgrade of their data.
+fn services_to_update(
     reference: &str,
-    present: &BTreeMap<String, PinnedImage>,
+    current: &BTreeMap<String, PinnedImage>,
 ) -> Result<BTreeMap<String, UsedImage>, Failure> {
-    let services = present.iter().filter(|(_, image)| image.has_repository_of(reference));
-    let images =
-        services.map(|(service, _)| (service.clone(), UsedImage { reference: reference.to_owned(), id: None }));
-    Some(images.collect_map()).filter(|images| !images.is_empty()).ok_or_else(|| {
-        let running = some(present.values().map(|image| &image.reference).collect_set());
-        Failure::usage(printable(&format!(
-            "no service in the project runs a version of {reference}; the project's images are {running}"
-        )))
-        .hint("Use one of those images with a different tag, or change the project with --compose")
-    })
+    let mut matching: Vec<_> = current.iter().filter(|(_, image)| image.has_repository_of(reference)).collect();
+    if matching.is_empty() {
+        let running = some(current.values().map(|image| &image.reference).collect_set());
+        let message =
+            format!("no service in the project runs a version of {reference}; the project's images are {running}");
+        return Err(Failure::usage(printable(&message))
+            .hint("Use one of those images with a different tag, or change the project with --compose"));
+    }
+    let has_reference = |image: &PinnedImage| without_default_tag(&image.reference) == without_default_tag(reference);
+    if matching.iter().any(|(_, image)| has_reference(image)) {
+        matching.retain(|(_, image)| has_reference(image));
+    }
+    let references = matching.iter().map(|(_, image)| without_default_tag(&image.reference)).collect_set();
+    let digests = matching.iter().map(|(_, image)| &image.digest).collect_set();
+    if references.len() > 1 && digests.len() > 1 {
+        let services: Vec<String> =
+            matching.iter().map(|(service, image)| format!("{service} runs {}", image.reference)).collect();
+        let message = format!("cannot tell which service to update to {reference}: {}", services.join(", "));
+        return Err(Failure::usage(printable(&message))
+            .hint("Change that service's image in the Compose file, and deploy it with --compose"));
+    }
+    let image = UsedImage { reference: reference.to_owned(), id: None };
+    Ok(matching.into_iter().map(|(service, _)| (service.clone(), image.clone())).collect_map())
+}
+
+fn without_default_tag(reference: &str) -> &str {
+    reference.strip_suffix(":latest").unwrap_or(reference)
 }
 
 /// Pulls an image, or checks that it is present so that no pull happens. Returns a warning if the host's release is too

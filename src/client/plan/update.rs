@@ -1,7 +1,10 @@
 //! Lists what a change does: which services and keys of a Compose project differ, and what restarts or moves. A control
 //! node compares the definitions.
 
-use std::{collections::BTreeSet, path::PathBuf};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    path::PathBuf,
+};
 
 use postroad_api::{
     Failure, endpoint,
@@ -12,13 +15,16 @@ use postroad_api::{
 };
 use postroad_cluster::{
     id::Name,
-    printable::printable,
-    workload::{WorkloadKind, container::ContainerSpec},
+    printable::{printable, some},
+    workload::{
+        WorkloadKind,
+        container::{ContainerSpec, mount::Mount},
+    },
 };
 use postroad_core::collect::Collect;
 
 use super::{draft::Draft, effects, gaps, jobs};
-use crate::Client;
+use crate::{Client, options::workload::containers::pinned};
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Update {
@@ -34,9 +40,17 @@ pub struct Update {
     /// One line per image that is kept although its tag may have moved.
     #[doc(hidden)]
     pub kept: Vec<String>,
+    /// `OLD -> NEW` for each service whose image changes.
+    #[doc(hidden)]
+    pub image_changes: BTreeMap<String, String>,
+    /// One warning per `config` mount that loses files.
+    #[doc(hidden)]
+    pub removed_files: Vec<String>,
 }
 
-pub(super) fn compare(client: &Client, name: &Name, definition_base64: String) -> Result<Comparison, Failure> {
+/// Compares a definition with the stored definition of the workload.
+#[doc(hidden)]
+pub fn compare(client: &Client, name: &Name, definition_base64: String) -> Result<Comparison, Failure> {
     let response = client.send(endpoint::WORKLOAD_COMPARE.with(name, &WorkloadDefinition { definition_base64 }))?;
     crate::answer::read(&response)
 }
@@ -62,13 +76,18 @@ impl Update {
         files: &[PathBuf],
     ) -> Result<Self, Failure> {
         let compared = draft.definition_base64.clone().map(|definition| compare(client, &draft.name, definition));
-        let mut differences = compared.transpose()?.unwrap_or_default().differences.into_iter().collect_set();
+        let compared = compared.transpose()?.unwrap_or_default();
+        let mut differences = compared.differences.into_iter().collect_set();
+        let mut image_changes = BTreeMap::new();
         let after = draft.spec.containers.as_ref().map_or(&before.images, |containers| &containers.images);
         // A 0.2.0 node reports no differences, but the images still show which services are added or removed.
         for service in before.images.keys().chain(after.keys()) {
             let (key, change) = match (before.images.get(service), after.get(service)) {
                 (Some(old), Some(new)) if old.digest == new.digest => continue,
-                (Some(_), Some(_)) => ("image", KeyChange::Changed),
+                (Some(old), Some(new)) => {
+                    image_changes.insert(service.clone(), format!("{} -> {}", pinned("", old), pinned("", new)));
+                    ("image", KeyChange::Changed)
+                }
                 (Some(_), None) => ("", KeyChange::Removed),
                 (None, _) => ("", KeyChange::Added),
             };
@@ -92,7 +111,8 @@ impl Update {
         }
         let differences: Vec<Difference> = differences.into_iter().collect();
         let warning = missing_files_warning(&origin.files, files, &differences);
-        Ok(Self { warning, differences, kept: kept_images(draft), ..Self::default() })
+        let removed_files = removed_files(&before.mounts, mounts, &compared.mounted_files);
+        Ok(Self { warning, differences, kept: kept_images(draft), image_changes, removed_files, ..Self::default() })
     }
 
     /// The services that only the new revision has.
@@ -148,42 +168,59 @@ impl Update {
                 KeyChange::Changed => '~',
                 KeyChange::Removed => '-',
             };
-            format!("\n  {sign} {}", describe_difference(difference))
+            let described = describe_difference(difference);
+            match self.image_changes.get(&difference.service) {
+                Some(change) if difference.key == "image" => format!("\n  {sign} {described} {}", printable(change)),
+                _ => format!("\n  {sign} {described}"),
+            }
         };
         let kept = self.kept.iter().map(|kept| format!("\n  = {kept}"));
         let effects = self.effects.iter().map(|effect| format!("\n  ~ {}", printable(effect)));
         let gaps = self.gaps.iter().map(|gap| format!("\n  {}", printable(gap)));
-        let warning = self.warning.iter().map(|warning| format!("\n  ! {warning}"));
+        let warning = self.warning.iter().chain(&self.removed_files).map(|warning| format!("\n  ! {warning}"));
         self.differences.iter().map(line).chain(kept).chain(effects).chain(gaps).chain(warning).collect()
     }
 }
 
 /// Whether a difference gives its service new containers.
-pub(super) fn replaces_containers(Difference { key, .. }: &Difference) -> bool {
+fn replaces_containers(Difference { key, .. }: &Difference) -> bool {
     let keeps_containers = ["scale", "deploy", "deploy.replicas", "deploy.update_config", "pull_policy"];
     !key.starts_with("depends_on") && !keeps_containers.contains(&key.as_str())
 }
 
 /// Describes the images that a draft keeps, and how to update them. A reference with a digest cannot move.
 fn kept_images(draft: &Draft) -> Vec<String> {
-    let images: Vec<_> = draft.spec.containers.iter().flat_map(|containers| &containers.images).collect();
+    let images = draft.spec.containers.iter().flat_map(|containers| &containers.images);
     let mut lines = Vec::new();
-    for (service, image) in images.iter().filter(|(service, _)| draft.kept_images.contains(*service)) {
+    for (service, image) in images.filter(|(service, _)| draft.kept_images.contains(*service)) {
         let reference = &image.reference;
         if reference.contains('@') {
             continue;
         }
-        // `--image` would also replace another version of the same image, such as an older database.
-        let has_other_version =
-            images.iter().any(|(_, other)| other.reference != *reference && other.has_repository_of(reference));
-        let how = if has_other_version {
-            "To update it, give it a more specific tag in the Compose file".to_owned()
-        } else {
-            format!("To update it: postroad workload set {} --image {reference}", draft.name)
-        };
+        let how = format!("To update it: postroad workload set {} --image {reference}", draft.name);
         lines.push(printable(&format!("{service} keeps its current image of {reference}. {how}")).into_owned());
     }
     lines
+}
+
+/// Warns about each `config` mount that loses files, as it does when a checkout is missing a Git-ignored key.
+/// `archives` lists the files of each mount source. It is empty if the control node runs an older release.
+fn removed_files(before: &[Mount], after: &[Mount], archives: &BTreeMap<String, BTreeSet<String>>) -> Vec<String> {
+    let mut warnings = Vec::new();
+    for mount in after {
+        let Some(earlier) = before.iter().find(|earlier| earlier.place() == mount.place()) else { continue };
+        let Some((old, new)) = archives.get(&earlier.source).zip(archives.get(&mount.source)) else { continue };
+        let removed = some(old.difference(new));
+        if !removed.is_empty() {
+            let warning = format!(
+                "this update removes files from {} that are missing in {}: {removed}",
+                mount.place(),
+                mount.name
+            );
+            warnings.push(printable(&warning).into_owned());
+        }
+    }
+    warnings
 }
 
 fn describe_difference(Difference { service, key, .. }: &Difference) -> String {

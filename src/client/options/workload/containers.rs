@@ -25,7 +25,8 @@ pub(super) const OPTIONS: &[Entry] = &[
         "IMAGE",
         Kind::Text,
         "Run a container from this image. The image is pinned to its current digest, so later changes to the tag have \
-         no effect. In a Compose project, it replaces other versions of the same image",
+         no effect. In a Compose project, it updates the services that use this tag, or else those that run another \
+         version of the image",
         |spec| {
             let image = spec.containers.as_ref().and_then(|containers| containers.images.values().next());
             one(image.filter(|_| is_single(spec)).map(|image| &image.reference))

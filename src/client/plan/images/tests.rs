@@ -58,6 +58,31 @@ fn pins_images_on_a_host_that_has_them_and_rejects_ambiguity() {
 }
 
 #[test]
+fn image_flag_never_moves_different_versions_to_one() {
+    // The services are `a`, `b` and `c`, each with a reference and a digest. `None` means that the flag is rejected.
+    for (images, reference, expected) in [
+        (["app:1 x", "app:1 y", "pg:16 z"], "app:2", Some("a b")),
+        (["app:1 x", "app:stable x", "pg:16 z"], "app:2", Some("a b")),
+        (["app x", "app:latest y", "app:1 z"], "app:latest", Some("a b")),
+        (["app:1 x", "pg:13 y", "pg:16 z"], "pg:16", Some("c")),
+        (["app:1 x", "pg:latest z", "pg:16 z"], "pg:latest", Some("b")),
+        (["app:1 x", "pg:13 y", "pg:16 z"], "pg:17", None),
+        (["app:web-1 x", "app:worker-1 y", "pg:16 z"], "app:web-2", None),
+        (["app:1 x", "app:1 x", "pg:16 z"], "redis:7", None),
+    ] {
+        let mut current = BTreeMap::new();
+        for (service, image) in ["a", "b", "c"].into_iter().zip(images) {
+            let (reference, digest) = image.split_once(' ').unwrap();
+            let image = PinnedImage { reference: reference.into(), digest: digest.into(), ..PinnedImage::default() };
+            current.insert(service.to_owned(), image);
+        }
+        let updated = services_to_update(reference, &current).ok();
+        let services = updated.map(|updated| updated.into_keys().collect::<Vec<_>>().join(" "));
+        assert_eq!(services.as_deref(), expected, "{images:?} {reference}");
+    }
+}
+
+#[test]
 fn push_skips_hosts_of_other_platforms_and_fails_if_none_remain() {
     let image = |platform: &str| PinnedImage { platform: platform.to_owned(), ..PinnedImage::default() };
     let mut all = page(&["a", "b"]);
