@@ -95,7 +95,7 @@ fn a_projects_pull_policy_is_followed_at_each_update() {
 }
 
 #[test]
-fn an_unchanged_service_with_data_keeps_its_image_when_its_tag_moves() {
+fn a_service_with_data_keeps_its_image_when_its_tag_moves() {
     let setup = Setup { arguments: vec!["--insecure-registry".to_owned(), REGISTRY.to_owned()], ..Setup::default() };
     let tools = programs::find(&["docker-registry"]).and_then(|_| compose_tool());
     let Some(mut env) = tools.and_then(|_| EngineEnv::with(&[setup])) else { return };
@@ -139,6 +139,9 @@ fn an_unchanged_service_with_data_keeps_its_image_when_its_tag_moves() {
     assert_eq!((engine.run("docker exec shop-web-1 sh -c 'echo $COLOR'"), process()), ("blue".to_owned(), first));
 
     let _registry = Registry::start(&env);
+    deploy("set", "blue", "missing, environment: [SMTP=b]", "");
+    assert_eq!(engine.run("docker exec shop-db-1 sh -c 'echo $SMTP'"), "b");
+    assert_eq!(page("db"), "16.1", "a changed setting should not upgrade the database");
     env.hosts.cli(0, &update).done();
     assert_eq!(page("db"), "16.2");
     push(&builder, &Image::web(&database, "16.3"));

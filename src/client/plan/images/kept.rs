@@ -1,7 +1,7 @@
 //! Decides which services keep their current images when a project is updated from its files.
 //!
 //! A tag such as `postgres:16` moves in its registry, and resolving it again would upgrade the database during an
-//! unrelated deploy. An unchanged service with data therefore keeps its image.
+//! unrelated deploy. A service with data therefore keeps its image for as long as its image reference is unchanged.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -16,10 +16,6 @@ use crate::{
     Client,
     plan::{draft::Draft, update},
 };
-
-/// Keys that do not make a service count as changed. The command adapts ports and labels to the node later, so they may
-/// differ for now, and a network belongs to the entire project.
-const IGNORED_KEYS: [&str; 3] = ["ports", "labels.postroad.", "networks."];
 
 /// Whether a project's image reference matches the running image. A reference without a tag matches any deployed tag.
 #[doc(hidden)]
@@ -42,12 +38,8 @@ pub(super) fn find(
     let compared = update::compare(client, &draft.name, draft.definition_base64.clone().unwrap_or_default())?;
     let named = draft.spec.containers.as_ref().map_or("", |containers| containers.service.as_str());
     let main = wanted.get(main_service(named, &compared)).map(|image| image.reference.as_str());
-    let changed = compared.differences.iter().filter(|difference| {
-        update::replaces_containers(difference) && !IGNORED_KEYS.iter().any(|key| difference.key.starts_with(key))
-    });
     let deploy = Deploy {
         wanted,
-        changed: changed.map(|difference| difference.service.as_str()).collect_set(),
         always_pulled: pulls.iter().filter(|(_, is_pulled)| **is_pulled).map(|(name, _)| name.as_str()).collect_set(),
         deployed: draft.built_images.iter().map(String::as_str).chain(main).collect_set(),
     };
@@ -65,8 +57,6 @@ fn main_service<'a>(named: &'a str, compared: &'a Comparison) -> &'a str {
 
 struct Deploy<'a> {
     wanted: &'a BTreeMap<String, UsedImage>,
-    /// The services whose settings change.
-    changed: BTreeSet<&'a str>,
     /// The services with `pull_policy: always`.
     always_pulled: BTreeSet<&'a str>,
     /// The references that are resolved for every service that uses them: the main service's, and those just built.
@@ -82,13 +72,21 @@ impl Deploy<'_> {
         let may_keep = |service: &str| {
             !self.always_pulled.contains(service) && !self.deployed.contains(self.wanted[service].reference.as_str())
         };
+        // A renamed service keeps its named volumes, so it needs the image that it had under its old name.
+        let before_rename = |service: &str| {
+            if before.images.contains_key(service) {
+                return None;
+            }
+            let reference = &self.wanted[service].reference;
+            let removed = before.images.iter().filter(|(name, _)| has_data(name) && !self.wanted.contains_key(*name));
+            let matching = removed.map(|(_, image)| image).filter(|image| is_meant(image, reference));
+            // Prefer an exact match, because a reference without a tag matches every version.
+            matching.min_by_key(|image| image.reference != *reference)
+        };
         let mut kept = BTreeMap::new();
-        for service in self.wanted.keys() {
-            if has_data(service)
-                && may_keep(service)
-                && !self.changed.contains(service.as_str())
-                && let Some(image) = current(service)
-            {
+        for service in self.wanted.keys().filter(|service| may_keep(service)) {
+            let image = if has_data(service) { current(service) } else { before_rename(service) };
+            if let Some(image) = image {
                 kept.insert(service.clone(), image.clone());
             }
         }
@@ -112,7 +110,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn keeps_image_only_for_unchanged_data_services_and_those_sharing_it() {
+    fn keeps_image_only_for_data_services_and_those_sharing_it() {
         let project = [("backup", "pg:16"), ("cache", "redis:7"), ("db", "pg:16"), ("jobs", "app:1"), ("web", "app:1")];
         let pinned = |(service, reference): (&str, &str)| {
             (service.to_owned(), PinnedImage { reference: reference.to_owned(), ..PinnedImage::default() })
@@ -123,29 +121,29 @@ mod tests {
             mounts: ["db", "jobs", "web"].map(data).into(),
             ..ContainerSpec::default()
         };
-        for (database, changed, always_pulled, deployed, expected) in [
-            ("pg:16", "web", "", "app:1", "backup db"),
-            ("pg", "web", "", "app:1", "db"),
-            ("pg:16", "backup", "", "app:1", "backup db"),
-            ("pg:16", "", "backup", "app:1", "db"),
-            ("pg:16", "", "", "", "backup db jobs web"),
-            ("pg:17", "", "", "app:1", ""),
-            ("pg:16", "db", "", "app:1", ""),
-            ("pg:16", "", "db", "app:1", ""),
-            ("pg:16", "", "", "app:1 pg:16", ""),
+        for (name, database, always_pulled, deployed, expected) in [
+            ("db", "pg:16", "", "app:1", "backup db"),
+            ("db", "pg", "", "app:1", "db"),
+            ("db", "pg:16", "backup", "app:1", "db"),
+            ("db", "pg:16", "", "", "backup db jobs web"),
+            ("db", "pg:17", "", "app:1", ""),
+            ("db", "pg:16", "db", "app:1", ""),
+            ("db", "pg:16", "", "app:1 pg:16", ""),
+            ("renamed", "pg:16", "", "app:1", "backup renamed"),
+            ("renamed", "pg", "", "app:1", "renamed"),
+            ("renamed", "pg:17", "", "app:1", ""),
         ] {
             let used = |(service, reference): (&str, &str)| {
-                let reference = if service == "db" { database } else { reference };
+                let (service, reference) = if service == "db" { (name, database) } else { (service, reference) };
                 (service.to_owned(), UsedImage { reference: reference.to_owned(), id: None })
             };
             let deploy = Deploy {
                 wanted: &project.map(used).into(),
-                changed: [changed].into(),
                 always_pulled: [always_pulled].into(),
                 deployed: deployed.split(' ').collect(),
             };
             let kept: Vec<String> = deploy.kept(&before).into_keys().collect();
-            assert_eq!(kept.join(" "), expected, "{database}, changed: {changed}, pulled: {always_pulled}, {deployed}");
+            assert_eq!(kept.join(" "), expected, "{name}: {database}, pulled: {always_pulled}, {deployed}");
         }
     }
 }
