@@ -16,7 +16,7 @@ use data_encoding::BASE64;
 use postroad_api::{
     Failure,
     types::{
-        Description, Task, Workload,
+        Description, Obstacle, Task, Workload,
         storage::{SourceState, StorageTask, Writer},
     },
 };
@@ -108,6 +108,11 @@ pub(super) fn store_configs(
                 let hint = format!("Fix the cause, or keep the files on the node with --mount {}=data", mount.name);
                 return Err(Failure::refused("WORKLOAD_INVALID", printable(&message)).hint(printable(&hint)));
             }
+            Err(why) if host.is_none() && (path.is_dir() || path.is_file()) => description.warnings.push(Obstacle {
+                code: "COMPOSE_WARNING".to_owned(),
+                message: format!("{} is read-only, but is treated as data, because {why}", mount.name),
+                hint: "Updates do not deploy edits to large data mounts, so build the files into the image".to_owned(),
+            }),
             Err(_) => {}
         }
     }

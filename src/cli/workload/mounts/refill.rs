@@ -1,5 +1,5 @@
 //! Updates the node's copy of a relative bind mount, such as `./nginx.conf` without `:ro`. The local files are deployed
-//! if only they have changed. Otherwise the command asks or warns.
+//! if only they have changed, and if that deletes nothing on the node. Otherwise the command asks or warns.
 
 use std::{collections::BTreeMap, path::Path};
 
@@ -23,7 +23,7 @@ use postroad_cluster::{
     printable::{printable, some},
 };
 use postroad_services::workload::docker::{
-    definition::{Fingerprints, with_fingerprints},
+    definition::{Fingerprints, with_files, with_fingerprints},
     mounts::archive,
 };
 
@@ -53,6 +53,12 @@ fn decide(local: &str, is_directory: bool, copy: &Filling) -> Decision {
     }
 }
 
+/// Whether a refill may delete files that the node did not list. An unmodified directory has at least one file, so an
+/// empty list comes from release 0.4.0.
+fn has_unlisted_files(copy: &Filling) -> bool {
+    copy.is_directory && copy.is_untouched() && copy.files.is_empty()
+}
+
 pub(super) fn task(workload: &Name, refill: &Refill) -> StorageTask {
     let Refill { source, base64, is_forced } = refill.clone();
     StorageTask::Refill { workload: workload.clone(), path: source, base64, is_forced }
@@ -77,7 +83,8 @@ impl KeptSources<'_> {
             deployed.extend(self.inspect(source)?.and_then(|copy| Some((source.clone(), copy.updated?))));
         }
         for (local, source) in settled.kept.clone() {
-            deployed.extend(self.plan_source(settled, Path::new(&local), &source)?.map(|updated| (source, updated)));
+            let updated = self.plan_source(settled, definition, Path::new(&local), &source)?;
+            deployed.extend(updated.map(|updated| (source, updated)));
         }
         let mut fingerprints: BTreeMap<String, Fingerprints> = BTreeMap::new();
         for (source, updated) in &deployed {
@@ -94,19 +101,48 @@ impl KeptSources<'_> {
     }
 
     /// Plans one source. Returns the fingerprint of the files that this or an earlier update deployed to it.
-    fn plan_source(&self, settled: &mut Settled, local: &Path, source: &str) -> Result<Option<String>, Failure> {
+    fn plan_source(
+        &self,
+        settled: &mut Settled,
+        definition: &Definition,
+        local: &Path,
+        source: &str,
+    ) -> Result<Option<String>, Failure> {
         let copy = self.inspect(source)?;
         let is_covered = settled.refills.iter().any(|refill| Path::new(source).starts_with(&refill.source));
         if !is_covered {
             let difference = self.find_difference(local, source)?;
             if let Some((refill, fingerprint)) = self.choose(local, source, copy.as_ref(), difference.as_deref()) {
-                settled.refills.push(refill);
-                return Ok(Some(fingerprint));
-            }
-            if let Some(difference) = difference {
+                let removal = copy.as_ref().and_then(|copy| self.find_removal(local, source, copy));
+                match removal {
+                    Some(removal) if !self.may_remove(&removal) => settled.warnings.push(format!(
+                        "{removal}, so this update does not change the files on the node. Add the missing files on \
+                         this machine. To delete them on the node instead, run this command in a terminal, without \
+                         --yes"
+                    )),
+                    _ => {
+                        if copy.as_ref().is_some_and(has_unlisted_files) {
+                            settled.warnings.push(format!(
+                                "this update deletes any files in {source} that are missing in {}, because {} runs an \
+                                 older release that cannot list them. A rollback restores them",
+                                local.display(),
+                                self.node
+                            ));
+                        }
+                        settled.refills.push(refill);
+                        return Ok(Some(fingerprint));
+                    }
+                }
+            } else if let Some(difference) = difference {
+                let fits = archive::for_definition(local).is_ok_and(|packed| with_files(definition, &packed).is_some());
+                let alternative = if fits {
+                    "deploy them with every update by adding --mount PATH=config"
+                } else {
+                    "build them into the image"
+                };
                 settled.warnings.push(format!(
                     "{difference}, and this update does not change the files on the node. Copy them manually, or \
-                     deploy them with every update by adding --mount PATH=config"
+                     {alternative}"
                 ));
             }
         }
@@ -144,14 +180,31 @@ impl KeptSources<'_> {
     }
 
     fn may_overwrite(&self, difference: &str) -> bool {
-        if self.yes || !passphrase::is_interactive() {
-            return false;
-        }
-        let question = format!(
+        self.ask(&format!(
             "{difference}, and the node's copy may also have been modified. Answer yes to overwrite it with your \
              files. Any other answer continues the update without them"
-        );
-        confirm(false, &printable(&question)).is_ok()
+        ))
+    }
+
+    fn may_remove(&self, removal: &str) -> bool {
+        self.ask(&format!(
+            "{removal}. Answer yes to delete them on the node. Any other answer continues the update without \
+             changing the node's copy"
+        ))
+    }
+
+    fn ask(&self, question: &str) -> bool {
+        !self.yes && passphrase::is_interactive() && confirm(false, &printable(question)).is_ok()
+    }
+
+    /// Describes the files that a refill would delete, if any. They may merely be missing from this checkout, like a
+    /// Git-ignored key.
+    fn find_removal(&self, local: &Path, source: &str, copy: &Filling) -> Option<String> {
+        let removed = some(copy.files.difference(&archive::file_names(local)));
+        if removed.is_empty() {
+            return None;
+        }
+        Some(format!("{source} on {} has files that are missing in {} ({removed})", self.node, local.display()))
     }
 
     /// Describes how the local files differ from the node's copy, if they do.
@@ -201,5 +254,16 @@ mod tests {
             assert_eq!(decide(local, false, &copy), expected, "{local} {copy:?}");
             assert_eq!(decide(local, true, &copy), Decision::Keep, "a directory never replaces a file");
         }
+    }
+
+    #[test]
+    fn detects_a_node_that_does_not_list_its_files() {
+        let fingerprint = Some("one".to_owned());
+        let old =
+            Filling { is_directory: true, placed: fingerprint.clone(), present: fingerprint, ..Filling::default() };
+        assert!(has_unlisted_files(&old));
+        assert!(!has_unlisted_files(&Filling { files: ["key".to_owned()].into(), ..old.clone() }));
+        assert!(!has_unlisted_files(&Filling { is_directory: false, ..old.clone() }));
+        assert!(!has_unlisted_files(&Filling { present: None, ..old }));
     }
 }

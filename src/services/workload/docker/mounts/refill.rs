@@ -67,12 +67,17 @@ fn read_mark(root: &File, attribute: &str) -> Option<String> {
 /// Describes a copy, or returns `None` if the path is missing or is outside the workload's directory.
 pub(super) fn inspect(lasting: &PersistentDirectory, path: &Path) -> Option<Filling> {
     let root = open(lasting, path, OFlags::RDONLY).ok()?;
-    Some(Filling {
+    let mut copy = Filling {
         is_directory: root.metadata().ok()?.is_dir(),
         present: archive::fingerprint(path),
         placed: read_mark(&root, PLACED),
         updated: read_mark(&root, UPDATED),
-    })
+        ..Filling::default()
+    };
+    if copy.is_untouched() {
+        copy.files = archive::file_names(path);
+    }
+    Some(copy)
 }
 
 pub(super) fn deploy(lasting: &PersistentDirectory, path: &Path, packed: &[u8], is_forced: bool) -> io::Result<()> {
