@@ -5,6 +5,8 @@
 //! - `tool`: finds and runs the Compose tool
 //! - `messages`: redacts the tool's errors and warnings
 //! - `files`: reads a project from its files
+//! - `omitted`: finds files that plain `docker compose` would also read
+//! - `round_trip`: makes the tool's output valid as its input
 //! - `project`: converts the tool's output into a definition
 //! - `origin`: the files and profiles that a project was built from
 //! - `running`: describes a running project
@@ -17,9 +19,11 @@
 mod drift;
 mod files;
 mod messages;
+mod omitted;
 mod origin;
 mod project;
 pub(super) mod replica;
+mod round_trip;
 pub(super) mod running;
 pub(super) mod services;
 mod shell;

@@ -12,9 +12,9 @@ use postroad_core::collect::Collect;
 use serde_json::{Value, json};
 
 use super::{
-    messages,
+    messages, omitted,
     origin::{self, PROFILES},
-    project,
+    project, round_trip,
     tool::{INSTALL, Tool, ToolError, option},
 };
 use crate::workload::docker::{
@@ -48,6 +48,7 @@ impl Tool {
         let Some((model, origin)) = source.model_after(&mut found, before).await else {
             return (found, BTreeSet::new());
         };
+        source.warn_of_omitted_files(&mut found).await;
         let built = members(&model["services"]).filter(|(_, service)| !service["build"].is_null());
         let built = built.map(|(name, _)| name.clone()).collect_set();
         text(&model["name"]).clone_into(&mut found.name);
@@ -85,7 +86,8 @@ impl Source<'_> {
     /// Returns the project in Compose's canonical form. `options` are passed before the subcommand.
     pub(super) async fn model(&self, found: &mut Description, options: &[&str]) -> Option<Value> {
         let read = self.canonical(self.arguments(&self.files, options), "").await;
-        let (model, warnings) = read.map_err(|error| self.add_tool_error(found, error)).ok()?;
+        let (mut model, warnings) = read.map_err(|error| self.add_tool_error(found, error)).ok()?;
+        round_trip::repair(&mut model);
         let mut unset = Vec::new();
         for warning in &warnings {
             if let Some(name) = messages::unset_variable(warning) {
@@ -138,7 +140,21 @@ impl Source<'_> {
     /// Converts a model into a definition that includes the values of its secrets and configs.
     pub(super) async fn project(&self, found: &mut Description, model: &Value, lines: &Lines) -> Option<Project> {
         let variables = self.variables(model).await.map_err(|error| self.add_tool_error(found, error)).ok()?;
-        Some(project::read(found, model, lines, &variables))
+        let project = project::read(found, model, lines, &variables);
+        if found.obstacles.is_empty() {
+            round_trip::check(self.tool, found, &project).await;
+        }
+        Some(project)
+    }
+
+    async fn warn_of_omitted_files(&self, found: &mut Description) {
+        // Ask the tool, because it also reads this variable from the project's .env file.
+        let variables = self.values(&[omitted::FILE_LIST]).await.unwrap_or_default();
+        for file in omitted::find(&self.files, text(&variables[omitted::FILE_LIST])) {
+            let file = file.display();
+            let message = format!("{file} is ignored, although docker compose up would read it");
+            found.warn(COMPOSE_WARNING, message, format!("Unless it is only for development, add --compose {file}"));
+        }
     }
 
     /// Returns the config hash that Compose would put in a label on each service's containers.
