@@ -136,3 +136,26 @@ fn push_needs_space_on_containerd_disk() {
     assert!(refusal.contains(&fleet.env.engine(1).path("containerd").display().to_string()), "{refusal}");
     fleet.cli(&format!("{add} --on par-1")).done();
 }
+
+#[test]
+fn build_deploys_the_new_image_even_if_the_builder_has_its_own_store() {
+    let Some(mut env) = EngineEnv::new(1) else { return };
+    env.load(&Image::web("site:latest", "old"));
+    env.load(&Image::web("cache:1", "new"));
+    env.start_fleet();
+    // Imitate a buildx builder whose result reaches the engine only with `--load`.
+    let docker = programs::find(&["docker"]).unwrap().remove(0);
+    let script = format!(
+        "#!/bin/sh
+         case \"$*\" in
+             'build --help') echo '  --load  Shorthand for --output=type=docker' ;;
+             build*--load*) exec {docker} tag cache:1 site:latest ;;
+             build*) ;;
+             *) exec {docker} \"$@\" ;;
+         esac",
+        docker = docker.display()
+    );
+    env.engine(0).install("docker", &script);
+    env.hosts.cli(0, "workload add site --image site:latest --build --on ams-1 --prove-after 0 --yes").done();
+    assert_eq!(env.hosts.cli(0, "workload exec site -- cat /www/index.html").done()["stdout"], "new");
+}

@@ -87,6 +87,11 @@ pub fn user_of(path: &str) -> Option<String> {
 /// See [`run_build`].
 pub fn build(reference: &str, directory: &Path, platform: Option<&str>) -> Result<(), Failure> {
     let mut command = docker(&["build", &format!("--tag={reference}")]);
+    // A buildx builder with any driver except `docker` keeps the result in its own cache unless it gets this flag, so
+    // an older image with the same tag would be deployed. The classic builder rejects the flag, and does not need it.
+    if run_docker(&["build", "--help"]).is_ok_and(|help| help.split_whitespace().any(|word| word == "--load")) {
+        command.arg("--load");
+    }
     command.arg(Path::new(".").join(directory));
     run_build(command, platform)
 }
