@@ -22,6 +22,7 @@ mod mcp;
 mod mounts;
 mod order;
 mod other_data;
+mod outdated;
 mod place;
 mod preview;
 mod push;

@@ -18,7 +18,7 @@ use postroad_client::{
 };
 use postroad_cluster::{
     printable::{printable, some},
-    workload::container::PinnedImage,
+    workload::container::{ContainerKind, PinnedImage},
 };
 use postroad_host::output::{progress::ProgressOutput, shell::quoted_path};
 use postroad_services::workload::docker::{
@@ -29,7 +29,7 @@ use postroad_services::workload::docker::{
 
 use super::{
     check::forwarded,
-    mounts,
+    mounts, outdated,
     place::{HostCandidates, is_remote},
     push::{self, Push},
     urls,
@@ -118,7 +118,13 @@ pub(super) fn resolve(
     if let Some(choice) = &choice {
         choice.make_for_process(context, draft)?;
     }
+    // Resolving the mounts consumes the description.
+    let volume_options = draft.described.as_ref().map(outdated::volume_options);
     mounts::resolve(context, draft, before, choice.as_ref(), yes)?;
+    if let Some((before, volume_options)) = before.zip(volume_options) {
+        outdated::check_networks(&client, draft, before)?;
+        outdated::warn_of_volumes(&client, draft, before, &volume_options);
+    }
     draft.settle_failover(flags, before);
     resolve_loopback(&client, draft, before)?;
     if !draft.is_preview {
@@ -128,9 +134,13 @@ pub(super) fn resolve(
         return Err(push::advise(failure, flags, &BTreeSet::new()));
     }
     let Some(containers) = containers else { return Ok(Update::default()) };
-    let Some(origin) = origin else { return Ok(Update::default()) };
-    let update = Update::of(&client, draft, containers, &origin, &files)?;
+    let updates_project_image = flags.image().is_some() && draft.spec.kind() == Some(ContainerKind::Compose);
+    if origin.is_none() && !updates_project_image {
+        return Ok(Update::default());
+    }
+    let update = Update::of(&client, draft, containers, &origin.unwrap_or_default(), &files)?;
     draft.warnings.extend(update.warning.clone());
+    draft.warnings.extend(update.removed_files.clone());
     let added = update.added_services();
     if !added.is_empty() && !draft.spec.before_rollout.is_empty() {
         draft.warnings.push(format!(
