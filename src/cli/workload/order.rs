@@ -3,13 +3,18 @@
 use postroad_api::{
     Failure, Output, endpoint,
     status::workload::WorkloadStatus,
-    types::{Workload, WorkloadOrder},
+    types::{Task, Workload, WorkloadOrder},
 };
 use postroad_client::{
+    Client,
     options::workload::command_line,
-    plan::{self, goal::Goal, outcome::Outcome, present},
+    plan::{self, goal::Goal, jobs, outcome::Outcome, present},
 };
-use postroad_cluster::{id::Name, workload::report::ServiceReport};
+use postroad_cluster::{
+    id::Name,
+    printable::{printable, some},
+    workload::{container::ContainerKind, report::ServiceReport},
+};
 
 use super::{
     data,
@@ -84,9 +89,12 @@ pub(super) fn remove(context: &Context, name: &Name, yes: bool, force: bool) -> 
         format!("workload {name} will be removed")
     };
     Removal::new("workload", name.as_str()).forced(force).confirm(context, yes, &what)?;
-    let warnings = if force { stop_first(context, name)? } else { Vec::new() };
+    let mut warnings = if force { stop_first(context, name)? } else { Vec::new() };
     let request = endpoint::WORKLOAD_REMOVE.request(name).query("vouched", if force { "1" } else { "0" });
     let (mut workload, mut output) = context.call(request)?;
+    if workload.spec.containers.as_ref().is_some_and(|containers| containers.kind == ContainerKind::Compose) {
+        warnings.extend(await_cleanup(context, name, &workload.spec.on));
+    }
     // List the owner first. A new workload starts from the files on its first node, which must not be an older copy.
     let owner =
         plan::data::status(&workload).and_then(|data| workload.spec.on.iter().position(|node| *node == data.owner));
@@ -110,6 +118,35 @@ pub(super) fn remove(context: &Context, name: &Name, yes: bool, force: bool) -> 
     };
     output.human = format!("workload {name} was removed{data}{rest}");
     Ok(output.warn(warnings))
+}
+
+/// Waits until the hosts have removed a project's containers, so that Compose can start the project next. A failure is
+/// only a warning, because the workload has already been removed.
+fn await_cleanup(context: &Context, name: &Name, on: &[String]) -> Option<String> {
+    let nodes = match context.client().and_then(|client| unfinished_hosts(&client, name, on)) {
+        Ok(nodes) if nodes.is_empty() => return None,
+        Ok(nodes) => some(nodes),
+        Err(_) => "its hosts".to_owned(),
+    };
+    Some(format!(
+        "the project's containers may still exist on {}. Before you start it with Compose, check that they are gone: \
+         docker ps --all --filter label=postroad.workload={name}",
+        printable(&nodes)
+    ))
+}
+
+/// Returns the reachable hosts that did not confirm the cleanup. An empty `on` includes every host.
+fn unfinished_hosts(client: &Client, name: &Name, on: &[String]) -> Result<Vec<String>, Failure> {
+    let mut hosts = jobs::engines(client)?.hosts;
+    hosts.retain(|host| host.engine.problem.is_none() && (on.is_empty() || on.contains(&host.node)));
+    let task = Task::AwaitRemoval { workload: name.clone() };
+    let mut unfinished = Vec::new();
+    for (node, response) in jobs::run_on_all_within(client, &hosts, &task, task.time_limit())? {
+        if !response.is_ok_and(|output| output.data == true) {
+            unfinished.push(node);
+        }
+    }
+    Ok(unfinished)
 }
 
 /// Stops the reachable replicas gracefully, and returns any warnings. This must precede the removal, after which no
