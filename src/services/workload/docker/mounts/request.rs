@@ -7,11 +7,11 @@ use std::{
     fs::{self, DirBuilder},
     io,
     os::unix::fs::DirBuilderExt as _,
-    path::Path,
+    path::{Path, PathBuf},
 };
 
 use data_encoding::{BASE64, HEXLOWER};
-use postroad_actors::ports::engine::{EngineError, EngineErrorKind, Gate, ReplicaId};
+use postroad_actors::ports::engine::{EngineError, Gate, ReplicaId};
 use postroad_cluster::workload::container::{
     ONLY_SERVICE,
     mount::{Mount, MountKind, MountOrigin},
@@ -20,7 +20,7 @@ use rustix::fs::{XattrFlags, lsetxattr};
 use serde_json::{Value, json};
 use tokio::task::spawn_blocking;
 
-use super::{archive, described::cleaned_path, unmounted};
+use super::{archive, described::cleaned_path, unmounted, volume::Volume};
 use crate::workload::docker::{
     client::{Client, escaped, filters},
     definition::{
@@ -171,24 +171,19 @@ pub(crate) async fn prepare(
             (MountKind::Scratch, Source::Volume(name), _) => {
                 client.post("/volumes/create", &json!({ "Name": name, "Labels": setup.labels })).await?;
             }
-            (_, Source::Volume(name), _) if !has_volume(client, &name).await? => {
-                return Err(EngineError::refused(format!(
-                    "the volume {name} for {} is missing on this host. Restore it, or create an empty volume: \
-                     docker volume create {name}",
-                    mount.place()
-                )));
-            }
-            (MountKind::Data | MountKind::Host, Source::Path(path), _) => {
-                let kind = mount.kind;
-                if let Ok(Some(point)) =
-                    spawn_blocking(move || unmounted::unmounted_point(Path::new(&path), kind)).await
-                {
+            (_, Source::Volume(name), _) => match Volume::inspect(client, &name).await? {
+                Volume::Missing => {
                     return Err(EngineError::refused(format!(
-                        "{} is not mounted, but {} needs it. Mount it, or remove it from /etc/fstab",
-                        point.display(),
+                        "the volume {name} for {} is missing on this host. Restore it, or create an empty volume: \
+                         docker volume create {name}",
                         mount.place()
                     )));
                 }
+                Volume::Bound(path) => require_mounted(mount, path).await?,
+                Volume::Kept(_) | Volume::Elsewhere(_) => {}
+            },
+            (MountKind::Data | MountKind::Host, Source::Path(path), _) => {
+                require_mounted(mount, path.into()).await?;
                 if is_labelled_by_engine(mount) {
                     require_source(mount).await?;
                 }
@@ -210,6 +205,19 @@ pub(crate) async fn prepare(
             }
             _ => {}
         }
+    }
+    Ok(())
+}
+
+/// Fails if the host path of a mount is on a file system that is listed in `/etc/fstab` but not mounted.
+async fn require_mounted(mount: &Mount, path: PathBuf) -> Result<(), EngineError> {
+    let kind = mount.kind;
+    if let Ok(Some(point)) = spawn_blocking(move || unmounted::unmounted_point(&path, kind)).await {
+        return Err(EngineError::refused(format!(
+            "{} is not mounted, but {} needs it. Mount it, or remove it from /etc/fstab",
+            point.display(),
+            mount.place()
+        )));
     }
     Ok(())
 }
@@ -239,11 +247,7 @@ fn label(path: &Path) -> io::Result<()> {
 }
 
 pub(crate) async fn has_volume(client: &Client, name: &str) -> Result<bool, EngineError> {
-    match client.get(&format!("/volumes/{}", escaped(name))).await {
-        Err(error) if error.kind == EngineErrorKind::Missing => Ok(false),
-        // Compare the name, because Podman also returns a volume whose name merely starts with it.
-        response => response.map(|volume| volume["Name"] == name),
-    }
+    Ok(Volume::inspect(client, name).await? != Volume::Missing)
 }
 
 /// Unpacks a `config` mount into the gate directory. It never creates that directory itself, because doing so would
