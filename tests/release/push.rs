@@ -222,6 +222,9 @@ fn project_is_built_stays_with_its_data_and_uses_no_laptop_paths() {
     let mut at_home = fleet.command(&format!("{add} --build"));
     let refusal = fleet.run(at_home.env("DATA", "~/elsewhere")).failed(3, "AVAILABILITY_HAS_MOUNTS");
     assert!(refusal.contains("a path on this machine") && !local.path("elsewhere").exists(), "{refusal}");
+    let mut preview = fleet.command("check shop --compose shop/compose.yaml --port 80");
+    let checked = fleet.run(preview.env("DATA", "~/elsewhere"));
+    assert!(checked.text.contains("use a path relative to the Compose file"), "{}", checked.text);
 
     let output = fleet.cli(&format!("{add} --build"));
     for line in ["most free memory", "./data was copied", "shop_cache on this machine is not", "ingress on"] {

@@ -256,7 +256,7 @@ fn findings(workload: &Workload, status: &WorkloadStatus) -> Vec<Obstacle> {
         let hint = if status.unreached.is_empty()
             && let Some(voter) = missing
         {
-            format!("Find out why {} is not voting: postroad status", voter.relay)
+            format!("Find out why {} is not voting: postroad workload show {name}", voter.relay)
         } else if status.unreached.is_empty() {
             "Failover requires three separate hosts. Bring back any that are down, or add one: postroad node add TARGET"
                 .to_owned()

@@ -87,14 +87,26 @@ pub(super) fn check(
             let workload = workload.clone();
             let images = spec.images.values().cloned().collect();
             let task = StorageTask::Path { path: local.clone(), is_made: false, workload, images };
-            if !jobs::run::<bool>(client, node, Task::Storage(task))? {
-                let message =
-                    format!("{place} mounts {local}, which is a path on this machine that does not exist on {node}");
-                let hint = format!(
-                    "To have it copied, use a path relative to the Compose file, such as ./data. To use that path on \
-                     {node}, create it there"
-                );
-                return Err(refused(&message, &hint));
+            let hint = format!(
+                "To have it copied, use a path relative to the Compose file, such as ./data. To use that path on \
+                 {node}, create it there"
+            );
+            match jobs::run::<bool>(client, node, Task::Storage(task)) {
+                Ok(true) => {}
+                Ok(false) => {
+                    let message = format!(
+                        "{place} mounts {local}, which is a path on this machine that does not exist on {node}"
+                    );
+                    return Err(refused(&message, &hint));
+                }
+                // The node needs an image to look outside its sandbox, and a preview does not build images.
+                Err(_) if spec.images.is_empty() => {
+                    warnings.push(format!(
+                        "{place} mounts {local}, which is a path on this machine that may not exist on {node}. {hint}"
+                    ));
+                    continue;
+                }
+                Err(failure) => return Err(failure),
             }
             warnings.push(format!("{place} uses {local} on {node}, not the files at that path on this machine"));
         }
