@@ -2,6 +2,7 @@
 //! under write load.
 
 mod files_and_ports;
+mod inputs;
 mod life;
 mod like_compose;
 mod overlaps;
