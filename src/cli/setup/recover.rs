@@ -7,6 +7,7 @@
 mod backup;
 mod clash;
 mod dns;
+mod drains;
 pub(super) mod level;
 mod plan;
 mod workloads;
@@ -167,6 +168,7 @@ impl Command {
         }
         warnings.extend(shared_settings.apply());
         work.complete()?;
+        drains::end(&client, &recovery.replaced())?;
         warnings.extend(finish_restore(&client, &plan));
         let outcomes = workloads.recover(Phase::AfterNewHosts)?;
         let remaining =

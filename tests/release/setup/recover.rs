@@ -291,6 +291,25 @@ fn a_full_restore_lists_the_dns_records_and_the_settings_that_are_missing() {
     assert!(!report.contains("Set these DNS records") && report.contains("[alert]"));
 }
 
+#[test]
+fn a_restored_cluster_has_the_backup_settings_from_its_backup() {
+    let Some(datacenter) = Datacenter::start(2) else { return };
+    datacenter.run(LAPTOP, &format!("postroad setup harbour root@ams-1 {UNATTENDED}"));
+    let Some(backups) = back_up(&datacenter) else { return };
+    datacenter.run(LAPTOP, &format!("postroad backups set {} --at 03:30", backups.replace("--backups ", "")));
+    let before = datacenter.until_json(LAPTOP, "backups list", |_| true);
+
+    lose(&datacenter, &["ams-1"]);
+    // The trailing slash would show if the flag replaced the stored location.
+    let backups = backups.replace("/backups ", "/backups/ ");
+    datacenter.run(LAPTOP, &format!("postroad recover harbour --off ams-1=root@fra-1 {backups} {UNATTENDED}"));
+    let after = datacenter.until_json(LAPTOP, "backups list", |_| true);
+    assert!(after["location"].is_string() && after["location"] == before["location"], "{after}");
+    assert_eq!(after["at"], "03:30");
+    // This needs the stored credentials and key.
+    datacenter.run(LAPTOP, "postroad backups run");
+}
+
 /// The workload is stopped, because loading its images would need more space in the node's data directory.
 #[test]
 fn a_volume_is_restored_on_a_new_host_whose_data_directory_is_too_small_for_it() {
@@ -307,4 +326,69 @@ fn a_volume_is_restored_on_a_new_host_whose_data_directory_is_too_small_for_it()
     datacenter.run("fra-1", "mkdir /var/lib/postroad; mount -t tmpfs -o size=64m,mode=700 small /var/lib/postroad");
     datacenter.run(LAPTOP, &format!("postroad recover harbour --off ams-1=root@fra-1 {backups} {UNATTENDED}"));
     assert_eq!(datacenter.run("fra-1", checksum), expected);
+}
+
+#[test]
+fn the_replacement_for_a_drained_host_returns_to_service() {
+    let Some(datacenter) = Datacenter::start(4) else { return };
+    datacenter.run(LAPTOP, &format!("{SETUP} {UNATTENDED}"));
+    datacenter.run(
+        LAPTOP,
+        "postroad workload add idle --run '/bin/sleep 9999' --on fra-1 --prove-after 0 --yes
+        postroad workload stop idle; postroad node drain fra-1; postroad relay drain fra-1",
+    );
+
+    lose(&datacenter, &["fra-1"]);
+    let output = datacenter.run(LAPTOP, &format!("postroad recover harbour --off fra-1=root@lon-1 {UNATTENDED} 2>&1"));
+    assert!(output.contains("These drained nodes return to service"), "{output}");
+    datacenter.run(LAPTOP, "postroad workload start idle");
+    datacenter.until_json(LAPTOP, "relay list", |relays| relays["ready"] == 3);
+}
+
+/// Follows "Replace the authority" in docs/recovery.md, and then loses every server.
+#[test]
+fn workloads_survive_a_new_authority_and_the_old_authority_is_not_restored() {
+    /// Stops a node, and takes its stores out of the data directory.
+    const REMOVE_STORES: &str = r#"systemctl stop postroad
+        mv /var/lib/postroad/*.redb "$(mktemp -d /var/lib/postroad.old.XXXXXX)""#;
+    const COPY_AUTHORITY: &str = "ssh root@par-1 cat harbour-2.authority >harbour-2.authority";
+    let Some(datacenter) = Datacenter::start(4) else { return };
+    datacenter.run(LAPTOP, &format!("{SETUP} {UNATTENDED}"));
+    add_shop(&datacenter, "--on ams-1 --on fra-1 --copy-every 10");
+    await_copy(&datacenter);
+    let Some(backups) = back_up(&datacenter) else { return };
+
+    datacenter.run(LAPTOP, "postroad backup last.backup --passphrase-file passphrase");
+    datacenter.run(LAPTOP, "tar c last.backup passphrase | ssh root@par-1 tar x");
+    for server in &datacenter.servers()[..3] {
+        datacenter.run(server, REMOVE_STORES);
+    }
+    datacenter.run(
+        "par-1",
+        "cd; postroad restore last.backup --new-authority harbour-2.authority --passphrase-file passphrase \
+         --authority-passphrase-file passphrase --yes; systemctl start postroad",
+    );
+    datacenter.run(LAPTOP, COPY_AUTHORITY);
+    for server in ["ams-1", "fra-1"] {
+        let invitation = datacenter.until("par-1", &format!("postroad node re-enroll {server}"), |_| true);
+        let join = invitation.lines().find(|line| line.contains("postroad join")).unwrap();
+        datacenter.run(server, &format!("{join}\nsystemctl start postroad"));
+        let promote = format!("postroad control promote {server} --authority harbour-2.authority");
+        datacenter.until(LAPTOP, &format!("{promote} --passphrase-file passphrase"), |_| true);
+    }
+    datacenter.until(LAPTOP, "postroad control restore-report --accept", |_| true);
+    until_served(&datacenter, None, ROWS);
+    await_copy(&datacenter);
+    datacenter.run("ams-1", "docker exec shop-web-1 true");
+    datacenter.run(LAPTOP, "postroad backups run");
+
+    lose(&datacenter, &["ams-1", "fra-1", "par-1"]);
+    let flags = format!("--off ams-1=root@lon-1 --off fra-1 --off par-1 {backups}");
+    let refused = datacenter.attempt(LAPTOP, &format!("postroad recover harbour {flags} {UNATTENDED}"));
+    assert!(
+        refused.exit == Some(3) && refused.printed().contains("authority file is outdated"),
+        "{}",
+        refused.printed()
+    );
+    recover(&datacenter, &format!("{flags} --authority harbour-2.authority"), "lon-1");
 }

@@ -42,13 +42,11 @@ pub fn describe(status: &WorkloadStatus, lost: &LostHosts, now: WallTime) -> Vec
             Some(standby) => {
                 format!("{name} will continue from its copy on {standby}, and lose everything written since.")
             }
-            None if status.backup.is_some() => {
-                let revision = status.revision.unwrap_or(1);
-                format!(
-                    "{name} will use the newest good backup in its repository, and run revision {revision}. The cluster \
-                     has no record of such a backup. If there is none, {name} stays down."
-                )
-            }
+            None if status.backup.is_some() => format!(
+                "{name} will use the newest good backup in its repository, and lose everything written since. If its \
+                 images or volumes have changed since that backup, it is rolled back to the revision that was running \
+                 then. The cluster has no record of such a backup. If there is none, {name} stays down."
+            ),
             None => format!("{name} stays down, because it has no copy and no backup."),
         }];
     };
@@ -63,6 +61,7 @@ pub fn describe(status: &WorkloadStatus, lost: &LostHosts, now: WallTime) -> Vec
         ),
         None => format!("{name} will use the {used}, and lose everything written since. It will run {revision}."),
     }];
+    sentences.extend(describe_unrecorded_backups(status, point));
     sentences.extend(describe_secrets(&points, point, lost));
     if let Some(objection) = points.objection(point) {
         sentences.push(format!("{name} has no better restore point, although this one {}.", objection.as_str()));
@@ -90,12 +89,22 @@ fn describe_images(inputs: StepInputs<'_>) -> Option<String> {
     }
     let points = inputs.points();
     let point = points.choose(&Selector::NewestGood).ok().filter(|_| is_affected || status.candidates.is_empty())?;
-    Some(format!(
+    let mut sentences = vec![format!(
         "If no surviving host has its images, {} will load them from the {}. It will then run {}.",
         status.name,
         describe_point(point),
         describe_revision(&points, point, lost)
-    ))
+    )];
+    sentences.extend(describe_unrecorded_backups(status, point));
+    Some(sentences.join(" "))
+}
+
+/// The plan knows only the backups that the cluster has recorded. A cluster that is or was restored has no record of
+/// the backups that were made after its own backup.
+fn describe_unrecorded_backups(status: &WorkloadStatus, point: &Moment) -> Option<String> {
+    (point.kind == MomentKind::Backup).then(|| {
+        format!("If the repository of {} has a newer good backup, that backup and its revision are used.", status.name)
+    })
 }
 
 fn describe_point(point: &Moment) -> String {
@@ -179,11 +188,23 @@ mod tests {
         let expected = [
             "shop will use the backup (0123abcd, taken 30 s ago), and lose everything written since. It will run \
              revision 1 with its configuration, instead of revision 3.",
+            "If the repository of shop has a newer good backup, that backup and its revision are used.",
             "These secrets of shop changed after that restore point: token. It keeps their current values. If the \
              restored data needs an earlier value, set that again: postroad secret set token",
             "shop also has the newest copy on b (newest-copy, taken 1 s ago).",
         ];
         assert_eq!(describe(&status, &lost, WallTime(40_000)), expected);
+    }
+
+    #[test]
+    fn the_plan_names_no_revision_if_it_does_not_know_the_backup() {
+        let lost = LostHosts { nodes: vec!["a".to_owned()], unreplaced: Vec::new(), level: Level(5) };
+        let status = status(&json!({ "data": { "owner": "a", "unreachable": ["a"] } }));
+        let plan = describe(&status, &lost, WallTime(40_000)).join(" ");
+        assert!(
+            plan.contains("rolled back to the revision that was running") && !plan.contains("revision 3"),
+            "{plan}"
+        );
     }
 
     #[test]

@@ -12,7 +12,10 @@ use postroad_api::types::recovery::BackupDocument;
 use postroad_cluster::{
     id::Name,
     limits::AUTHORITY_FILE_BYTES_MAX,
-    workload::backup::{lineage::latest_for_recovery, location},
+    workload::backup::{
+        lineage::{latest_for_recovery, possible_successors},
+        location,
+    },
 };
 use postroad_host::{
     input,
@@ -85,7 +88,7 @@ impl BackupSource {
         let bytes = if path.is_file() {
             file::read(&path)?
         } else {
-            self.fetch(place, &stated_fingerprint(cluster, authority)?, inspected, yes)?
+            self.fetch(cluster, place, &stated_fingerprint(cluster, authority)?, inspected, yes)?
         };
         let (document, backup) = file::open_with_key(&bytes, place, self.key_file.as_deref())?;
         if document.cluster != *cluster {
@@ -99,6 +102,7 @@ impl BackupSource {
     /// mounted only there.
     fn fetch(
         &self,
+        cluster: &Name,
         place: &str,
         fingerprint: &str,
         inspected: &[InspectedHost],
@@ -151,6 +155,13 @@ impl BackupSource {
             let message = format!("{place} contains no backup of the cluster that this authority belongs to");
             return Err(refused(message, "Check --backups and --authority"));
         };
+        for successor in possible_successors(&snapshots, fingerprint, &chosen, now()) {
+            let bytes = restic(&["backup", "dump", &successor.id, "/cluster.backup"])?;
+            let opened = file::open_with_key(&bytes, place, Some(key_file));
+            if opened.is_ok_and(|(document, _)| document.cluster == *cluster) {
+                return Err(replaced_authority(cluster, &chosen.id[..8], &successor.id[..8]));
+            }
+        }
         if let Some(other) =
             snapshots.iter().rfind(|other| other.cluster != chosen.cluster && other.taken > chosen.taken)
         {
@@ -162,6 +173,20 @@ impl BackupSource {
         }
         restic(&["backup", "dump", &chosen.id, "/cluster.backup"])
     }
+}
+
+/// Restoring with a replaced authority would lose the later backups, and trust a key that may have been stolen.
+fn replaced_authority(cluster: &Name, old: &str, new: &str) -> Failure {
+    let message = format!(
+        "this authority file is outdated: {cluster} was restored with a new authority after snapshot {old}, and has \
+         the newer snapshot {new}"
+    );
+    let hint = format!(
+        "Pass the new authority file with --authority.\n\
+         If that restore was only a test, save the older backup with restic dump {old} /cluster.backup, and pass that \
+         file to --backups"
+    );
+    refused(message, hint)
 }
 
 /// Returns the fingerprint in the authority file, which identifies the cluster's snapshots. No passphrase is needed.

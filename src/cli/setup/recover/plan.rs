@@ -23,7 +23,7 @@ use postroad_host::output::{
 };
 use postroad_trust::Fingerprint;
 
-use super::{backup::OpenedBackup, clash, level};
+use super::{backup::OpenedBackup, clash, drains::Drains, level};
 use crate::cli::setup::{
     fitness::unsuitable_host,
     inputs::{DesiredCluster, EnrolledNode, InspectedHost, Roster},
@@ -88,8 +88,7 @@ pub(super) struct ClusterView {
     workloads: Vec<WorkloadStatus>,
     /// When the backup was taken, if this view comes from a backup.
     taken: Option<WallTime>,
-    /// Whether the workloads' data is backed up, according to the cluster's backup.
-    has_data_backups: bool,
+    drains: Drains,
 }
 
 impl ClusterView {
@@ -106,6 +105,7 @@ impl ClusterView {
             node_ids: list.nodes.iter().map(|node| (node.name.clone(), node.id)).collect_map(),
             nodes: list.nodes,
             workloads: page.workloads,
+            drains: Drains::query(client)?,
             ..Self::default()
         })
     }
@@ -114,7 +114,7 @@ impl ClusterView {
         let state = &opened.backup.state;
         let mut view = Self { level: state.level, taken: Some(opened.document.time), ..Self::default() };
         view.workloads = workloads_in_backup(Arc::new(state.clone()), now());
-        view.has_data_backups = state.workloads.backups.settings.is_some();
+        view.drains = Drains::from_backup(state);
         if let Some(authority) = state.authorities.first() {
             view.roster.fingerprint = Fingerprint::of(authority).to_string();
         }
@@ -211,7 +211,7 @@ impl RecoveryPlan {
         view: &ClusterView,
         inspected: &[InspectedHost],
     ) -> Result<Plan, Failure> {
-        desired.replaces = self.named.iter().filter(|node| !self.unreplaced.contains(node)).cloned().collect();
+        desired.replaces = self.replaced();
         let is_among = |names: &[Name], node: &EnrolledNode| names.iter().any(|name| name.as_str() == node.name);
         let mut roster = view.roster.clone();
         roster.nodes.retain(|node| !is_among(&self.unreplaced, node));
@@ -247,6 +247,11 @@ impl RecoveryPlan {
         Ok(plan)
     }
 
+    /// The nodes that get a new host.
+    pub(super) fn replaced(&self) -> Vec<Name> {
+        self.named.iter().filter(|node| !self.unreplaced.contains(node)).cloned().collect()
+    }
+
     pub(super) fn question(&self) -> String {
         if self.declared.is_empty() {
             return "the recovery will continue as planned".to_owned();
@@ -279,14 +284,8 @@ impl RecoveryPlan {
         if let Some(taken) = view.taken {
             let age = relative_time(taken, now());
             sentences.push(format!("The cluster reverts to its backup from {age}. Later changes will be lost."));
-            if view.has_data_backups {
-                sentences.push(
-                    "If a workload has a newer good backup than the one listed here, that backup and its revision \
-                     are used."
-                        .to_owned(),
-                );
-            }
         }
+        sentences.extend(view.drains.describe(&self.replaced()));
         sentences.extend(self.describe_workloads(view));
         if !self.unreachable.is_empty() {
             sentences.push(format!(
