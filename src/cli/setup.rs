@@ -176,7 +176,17 @@ impl Hosts {
             (None, Some(target)) => vec![target.clone()],
             (None, None) => vec!["localhost".parse()?],
         };
-        let inspected = self.inspect_hosts(&desired, controls)?;
+        let mut inspected = self.inspect_hosts(&desired, controls)?;
+        // If a target already is a node, find out whether that node still runs on the host that the context has for it.
+        for host in saved.iter().flat_map(|saved| &saved.hosts) {
+            let is_inspected = inspected.iter().any(|inspected| inspected.target == host.target);
+            if !is_inspected && named(&inspected, &desired, host.node.as_str()) {
+                match shell::inspect(&host.target, &desired.program, false) {
+                    Ok(inspection) => inspected.push(inspection),
+                    Err(failure) => print_progress(&format!("skipping a cluster host: {}", failure.message)),
+                }
+            }
+        }
         let name = saved.as_ref().map(|saved| saved.name.clone());
         let survey = ClusterInspection {
             inspected,
@@ -239,6 +249,7 @@ impl Hosts {
     ) -> Result<Output, Failure> {
         let ClusterInspection { inspected, connection, context: name, saved, has_caught_up } = survey;
         let (client, roster) = connection.unzip();
+        fitness::check_not_cloned(&desired.cluster, &inspected)?;
         // This also counts as a setup if an interrupted run has already created the cluster.
         let is_setup = roster
             .as_ref()

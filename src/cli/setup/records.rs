@@ -125,6 +125,12 @@ impl LocalFiles {
         }
         let effect = if self.becomes_current() { ", so that later commands use these hosts" } else { "" };
         lines.extend(self.changed().map(|after| format!("save the context {}{effect}", after.name)));
+        for before in self.before.iter().flat_map(|before| &before.hosts) {
+            let after = self.after.iter().flat_map(|after| &after.hosts).find(|after| after.node == before.node);
+            if let Some(after) = after.filter(|after| after.target != before.target) {
+                lines.push(format!("reach {} at {} instead of {}", after.node, after.target, before.target));
+            }
+        }
         lines
     }
 

@@ -149,6 +149,24 @@ fn rejects_same_machine_as_two_nodes_but_allows_clones() {
 }
 
 #[test]
+fn rejects_copy_of_a_running_node_but_allows_a_moved_disk() {
+    for (saved_boot, saved_id, is_saved_running, is_copy_running, is_refused) in [
+        (1, 4, true, true, true),
+        (1, 4, true, false, true),
+        // A moved disk, another target for the same machine, and a node that was replaced under the same name.
+        (1, 4, false, true, false),
+        (2, 4, true, true, false),
+        (1, 3, true, true, false),
+    ] {
+        let saved = host("a", &format!("{};boot {saved_boot}", member("a", saved_id, "ff", is_saved_running)));
+        let copy = host("copy", &format!("{};boot 2", member("a", 4, "ff", is_copy_running)));
+        let hosts = [copy, InspectedHost { is_named: false, ..saved }];
+        let result = fitness::check_not_cloned(&desired().cluster, &hosts);
+        assert_eq!(result.is_err(), is_refused, "{saved_boot} {saved_id} {is_saved_running}: {result:?}");
+    }
+}
+
+#[test]
 fn plan_includes_only_missing_steps() {
     let empty = |name| host(name, "");
     let running = |name, id| host(name, &member(name, id, "ff", true));
