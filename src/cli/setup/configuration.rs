@@ -3,10 +3,7 @@
 use std::{fmt, io, path::Path};
 
 use postroad_cluster::printable::cleaned;
-use postroad_host::{
-    config::{ConfigError, file, keys},
-    input,
-};
+use postroad_host::config::{ConfigError, file, keys};
 use toml_edit::{DocumentMut, Item, Value};
 
 pub(super) const PATH: &str = "/etc/postroad/postroad.toml";
@@ -45,7 +42,7 @@ pub(super) struct Configuration {
 
 impl Configuration {
     pub(super) fn parse(bytes: &[u8]) -> Result<Self, ParseError> {
-        let text = input::decode(bytes).map_err(ParseError::Encoding)?;
+        let text = file::decode(bytes).map_err(ParseError::Encoding)?;
         Self::parse_file(Path::new(PATH), &text)
     }
 
@@ -123,6 +120,12 @@ impl Configuration {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn comment_in_another_encoding_is_accepted_as_by_the_node() {
+        let parsed = Configuration::parse(b"# Caf\xe9 rack\n[domain]\nzone = \"nl\"\n").unwrap();
+        assert_eq!(parsed.get("domain.zone").as_deref(), Some("nl"));
+    }
 
     #[test]
     fn edits_preserve_existing_settings_and_comments() {
