@@ -193,7 +193,8 @@ impl Notifier {
     #[doc(hidden)]
     #[must_use]
     pub fn is_clearing(&self, alert: &Problem) -> bool {
-        self.observations.is_absent(&alert.key())
+        let key = alert.key();
+        self.observations.is_absent(&key) || self.grouping.is_superseded(&key)
     }
 
     fn lead(&mut self, term: Option<u64>, effects: &mut Vec<Effect>) {
@@ -240,7 +241,7 @@ impl Notifier {
             return;
         }
         let problems = self.grouping.group(turn.now, problems, causes, &self.agreed.open, self.policy.begins_after);
-        self.observations.add(turn.now, problems, self.policy.ends_after);
+        self.observations.add(turn, problems, &self.policy);
         self.propose(turn.now, effects);
         self.remind(turn, effects);
     }

@@ -11,14 +11,15 @@ use serde::{Deserialize, Serialize};
 
 use crate::alert::{
     limits::{CAUSE_LAG_MAX, CONSEQUENCE_LAG_MAX},
-    message::Problem,
+    message::{Consequence, Problem, Severity},
+    outage::is_outage,
     record::OpenAlert,
 };
 
 /// Maps the key of each possible consequence to the key of a current problem that would explain it.
 pub type Causes = BTreeMap<String, Option<String>>;
 
-/// The grouping of each possible consequence at the last observation, by key.
+/// The grouping of each possible consequence and superseded alert at the last observation, by key.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Grouping(BTreeMap<String, Membership>);
 
@@ -26,6 +27,8 @@ pub struct Grouping(BTreeMap<String, Membership>);
 enum Membership {
     Consequence,
     AloneSince(MonotonicTime),
+    /// The problem was not observed, but its alert is kept open because another problem may be masking it.
+    Superseded,
 }
 
 impl Grouping {
@@ -50,6 +53,9 @@ impl Grouping {
             let Some(problem) = problems.get(key) else { continue };
             let was = before.get(key).copied();
             let explains = |cause: &&String| {
+                if open.get(*cause).is_some_and(|open| would_hide(open, problem)) {
+                    return false;
+                }
                 problems.get(*cause).is_some_and(|found| {
                     was == Some(Membership::Consequence)
                         || began_together(found, problem)
@@ -77,6 +83,9 @@ impl Grouping {
         };
         let replaced = open.iter().filter(|(key, open)| !problems.contains_key(*key) && is_replaced(&open.problem));
         let replaced: Vec<Problem> = replaced.map(|(_, open)| open.problem.clone()).collect();
+        for problem in &replaced {
+            self.0.insert(problem.key(), Membership::Superseded);
+        }
         consequences.stable_sort_by_key(|(_, problem)| (problem.reporter().is_some(), Reverse(problem.severity)));
         for (cause, problem) in consequences {
             let key = problem.key();
@@ -90,14 +99,39 @@ impl Grouping {
         }
         problems.into_values().chain(replaced).collect()
     }
+
+    /// Whether the last call of [`Self::group`] returned this problem only to keep its alert open.
+    pub(super) fn is_superseded(&self, key: &str) -> bool {
+        self.0.get(key) == Some(&Membership::Superseded)
+    }
 }
 
 fn began_together(cause: &Problem, problem: &Problem) -> bool {
     cause.since.since(problem.since) <= CAUSE_LAG_MAX && problem.since.since(cause.since) <= CONSEQUENCE_LAG_MAX
 }
 
+/// Whether nobody would learn of an outage if it were merged into this alert. An open alert is sent again only if its
+/// severity rises.
+fn would_hide(open: &OpenAlert, problem: &Problem) -> bool {
+    let is_down = problem.severity == Severity::Failing && is_outage(&problem.code) && problem.reporter().is_none();
+    if !is_down || open.problem.severity < Severity::Failing {
+        return false;
+    }
+    let consequences = &open.problem.consequences;
+    let is_listed =
+        consequences.worst.iter().any(|listed| is_same(listed, problem) && listed.severity == Severity::Failing);
+    // An alert with many consequences lists the worst and only counts the others.
+    let is_counted = consequences.count as usize > consequences.worst.len()
+        && open.notified.is_none_or(|(at, _)| problem.since <= at);
+    !is_listed && !is_counted
+}
+
 /// Whether `cause` already lists `problem` as a consequence. A new leader may assign different start times to the two,
 /// and learns from the open alert that they belong together.
 fn lists(cause: &Problem, problem: &Problem) -> bool {
-    cause.consequences.worst.iter().any(|listed| listed.code == problem.code && listed.subject == problem.subject)
+    cause.consequences.worst.iter().any(|listed| is_same(listed, problem))
+}
+
+fn is_same(listed: &Consequence, problem: &Problem) -> bool {
+    listed.code == problem.code && listed.subject == problem.subject
 }

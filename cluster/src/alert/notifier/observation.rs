@@ -3,11 +3,12 @@
 use core::time::Duration;
 use std::collections::BTreeMap;
 
-use postroad_core::{collect::StableSort, time::MonotonicTime};
+use postroad_core::{behavior::Turn, collect::StableSort, time::MonotonicTime};
 use serde::{Deserialize, Serialize};
 
+use super::Policy;
 use crate::alert::{
-    limits::{OBSERVATION_GAP_MAX, OBSERVED_PER_NODE_MAX},
+    limits::{CAUSE_LAG_MAX, OBSERVATION_GAP_MAX, OBSERVED_PER_NODE_MAX},
     message::{Problem, Severity},
 };
 
@@ -42,15 +43,23 @@ struct Level {
 }
 
 impl Observations {
-    /// Records the current problems, and drops those that have been absent for `forgotten_after`.
-    pub(super) fn add(&mut self, now: MonotonicTime, problems: Vec<Problem>, forgotten_after: Duration) {
+    /// Records the current problems, and drops those that have been absent for `policy.ends_after`.
+    pub(super) fn add(&mut self, turn: &Turn, problems: Vec<Problem>, policy: &Policy) {
+        let now = turn.now;
+        let first = *self.first.get_or_insert(now);
+        let observing_since = turn.wall.before(now.duration_since(first));
+        // The time before this node became the leader counts too. The node must still observe the problem itself for a
+        // while, because an election causes brief problems, and because the problem's cause may not be visible yet.
+        let credit_max = policy.begins_after.saturating_sub(CAUSE_LAG_MAX);
         let before = self.last;
         let gap = now.duration_since(self.last).min(OBSERVATION_GAP_MAX);
         for problem in self.within_bounds(problems) {
             let levels = self.seen.remove(&problem.key()).map(|observation| observation.levels).unwrap_or_default();
+            let is_new = levels.is_empty();
+            let credit = if is_new { observing_since.since(problem.since).min(credit_max) } else { Duration::ZERO };
             let mut observation = Observation { problem, levels };
             for severity in Severity::ALL.into_iter().filter(|severity| *severity <= observation.problem.severity) {
-                let level = observation.levels.entry(severity).or_insert(Level { lasted: Duration::ZERO, seen: now });
+                let level = observation.levels.entry(severity).or_insert(Level { lasted: credit, seen: now });
                 if level.seen == before {
                     level.lasted += gap;
                 }
@@ -59,10 +68,9 @@ impl Observations {
             self.seen.insert(observation.problem.key(), observation);
         }
         for observation in self.seen.values_mut() {
-            observation.levels.retain(|_, level| now.duration_since(level.seen) < forgotten_after);
+            observation.levels.retain(|_, level| now.duration_since(level.seen) < policy.ends_after);
         }
         self.seen.retain(|_, observation| !observation.levels.is_empty());
-        self.first.get_or_insert(now);
         self.last = now;
     }
 
@@ -136,7 +144,8 @@ mod tests {
         for round in 0..10 {
             let invented = (100 * round..100 * round + 100).map(|number| problem(number).reported_by("evil"));
             let all = invented.chain([problem(0), problem(0).reported_by("web")]).collect();
-            observations.add(MonotonicTime(round as u64), all, Duration::from_hours(24));
+            let turn = Turn { now: MonotonicTime(round as u64), ..Turn::default() };
+            observations.add(&turn, all, &Policy::default());
         }
         assert_eq!(observations.seen.len(), OBSERVED_PER_NODE_MAX + 2);
         assert!(observations.has(&problem(0).reported_by("web").key()));

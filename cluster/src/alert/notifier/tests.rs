@@ -20,7 +20,7 @@ fn problem(code: &str, severity: Severity) -> Problem {
     let message = "it is down".into();
     let hint = "Start it: postroad node".into();
     let consequences = Consequences::default();
-    Problem { code: code.into(), subject, severity, since: WallTime(7), message, hint, consequences }
+    Problem { code: code.into(), subject, severity, since: WallTime(7_000), message, hint, consequences }
 }
 
 /// A leader and the cluster's records. Proposals are committed immediately.
@@ -29,6 +29,8 @@ struct Fixture {
     records: AlertRecords,
     version: u64,
     seconds: u64,
+    /// The wall time at which `seconds` was 0.
+    wall_start: WallTime,
     /// What was sent: the integration, the alert message's number, and the alert message.
     sent: Vec<(Integration, u64, AlertMessage)>,
     heartbeats: usize,
@@ -44,7 +46,9 @@ impl Fixture {
         let sent = Vec::new();
         let reminders = Vec::new();
         let causes = Causes::new();
-        let mut leader = Self { notifier, records, version: 0, seconds: 0, sent, heartbeats: 0, reminders, causes };
+        let wall_start = WallTime(0);
+        let mut leader =
+            Self { notifier, records, version: 0, seconds: 0, wall_start, sent, heartbeats: 0, reminders, causes };
         leader.on(Event::LeadershipChanged { term: Some(1) });
         leader
     }
@@ -59,7 +63,8 @@ impl Fixture {
     }
 
     fn on(&mut self, event: Event) -> Vec<Effect> {
-        let turn = Turn { now: MonotonicTime(self.seconds * SECOND), random: self.seconds, ..Turn::default() };
+        let wall = WallTime(self.wall_start.0 + self.seconds * 1_000);
+        let turn = Turn { now: MonotonicTime(self.seconds * SECOND), wall, random: self.seconds };
         let mut effects = Vec::new();
         self.notifier.on(turn, event, &mut effects);
         let mut left = Vec::new();
@@ -206,6 +211,22 @@ fn leader_change_neither_duplicates_nor_loses_alerts() {
     assert_eq!(third.arrived(), []);
     third.observe(10, &[old]);
     assert_eq!(third.arrived(), [(AlertKind::End, 1, vec!["NEW".into()])]);
+}
+
+#[test]
+fn new_leader_counts_the_time_since_the_known_start_of_a_problem() {
+    for (age_seconds, due_seconds) in [(0, 300), (200, 100), (3_000, 20)] {
+        let mut leader = Fixture::new(&[Integration::Webhook]);
+        leader.notifier.policy.begins_after = Duration::from_mins(5);
+        leader.wall_start = WallTime(3_600_000);
+        // The first observation is 5 s after the election.
+        let since = WallTime(3_605_000 - age_seconds * 1_000);
+        let problems = [Problem { since, ..problem("OLD", Severity::Degraded) }];
+        leader.observe(due_seconds, &problems);
+        assert_eq!(leader.arrived(), [], "{age_seconds}");
+        leader.observe(5, &problems);
+        assert_eq!(leader.arrived().len(), 1, "{age_seconds}");
+    }
 }
 
 #[test]
@@ -390,6 +411,48 @@ fn alert_stays_open_while_a_consequence_replaces_it() {
     leader.observe(600, &[one, node]);
     leader.observe(600, &[few]);
     assert_eq!(leader.arrived(), [AlertKind::Begin, AlertKind::End].map(|kind| (kind, 1, vec!["NODE".to_owned()])));
+}
+
+#[test]
+fn outage_is_reported_even_if_the_alert_for_its_cause_was_already_sent() {
+    let node = problem("NODE", Severity::Degraded);
+    let link = |number| Problem { subject: format!("link l{number}"), ..problem("LINK_DOWN", Severity::Failing) };
+    let shop = Problem { since: WallTime(65_000), ..problem("WORKLOAD_DOWN", Severity::Failing) };
+    // Without an earlier outage, the severity of the alert rises. Twenty outages are more than an alert lists.
+    for (earlier_outages, expected) in [(0, "NODE"), (1, "WORKLOAD_DOWN"), (20, "WORKLOAD_DOWN")] {
+        let mut leader = Fixture::new(&[Integration::Webhook]);
+        let mut all: Vec<Problem> = (0..earlier_outages).map(link).collect();
+        for outage in all.iter().chain([&shop]) {
+            leader.explain(outage, Some(&node));
+        }
+        all.push(node.clone());
+        leader.observe(40, &all);
+        assert_eq!(leader.arrived(), [(AlertKind::Begin, 1, vec!["NODE".into()])], "{earlier_outages}");
+        leader.observe(20, &all);
+        all.push(shop.clone());
+        leader.observe(600, &all);
+        assert_eq!(leader.arrived(), [(AlertKind::Begin, 1, vec![expected.into()])], "{earlier_outages}");
+    }
+}
+
+#[test]
+fn cleared_alert_stays_cleared_while_its_subject_has_another_problem() {
+    let address = problem("ADDRESS", Severity::Failing);
+    let down = Problem { code: "DOWN".into(), ..address.clone() };
+    let node = problem("NODE", Severity::Degraded);
+    for has_new_leader in [false, true] {
+        let mut leader = Fixture::new(&[Integration::Webhook]);
+        leader.observe(60, std::slice::from_ref(&address));
+        leader.observe(60, &[]);
+        if has_new_leader {
+            leader = leader.next();
+        }
+        leader.explain(&down, Some(&node));
+        leader.observe(60, &[down.clone(), node.clone()]);
+        assert!(leader.notifier.is_clearing(&address) && !leader.notifier.is_clearing(&node));
+        leader.observe(5, std::slice::from_ref(&address));
+        assert!(!leader.notifier.is_clearing(&address), "the problem has returned");
+    }
 }
 
 #[test]
