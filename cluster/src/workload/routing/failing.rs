@@ -7,6 +7,7 @@
 //! - The errors are on pages that worked earlier.
 //! - The node's own request to the address fails too.
 //! - Clients keep requesting a page that always fails, or get no response on pages that worked.
+//! - Requests hang on many different paths.
 //!
 //! Each confirmation expires separately, so that a scanner's errors cannot keep it alive after an outage.
 
@@ -61,6 +62,13 @@ const PAGES_MAX: usize = 64;
 /// How many failing pages are tracked for each address.
 const FAILING_PAGES_MAX: usize = 16;
 
+/// The minimum wait for a request without a response to count as a hang. Some servers close a scanner's connection
+/// immediately.
+const HANG_MIN: Duration = Duration::from_secs(1);
+
+/// The minimum number of different paths in a widespread hang. A site has fewer endpoints for long polls.
+const HANGING_PATHS_MIN: u32 = 5;
+
 /// How a request or connection failed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum FailureSymptom {
@@ -96,23 +104,41 @@ impl Digest {
     /// The bit that marks a page whose path contains a dot.
     const FILE: u32 = 0x8000_0000;
 
+    /// The six bits of a page that depend only on its method and path, and not on its query.
+    const PATH: u32 = 0x3F00_0000;
+
     #[must_use]
     pub fn new(first: &str, second: &str) -> Self {
         let bytes = first.bytes().chain(second.bytes());
-        Self(bytes.fold(0x811C_9DC5, |hash, byte| (hash ^ u32::from(byte)).wrapping_mul(0x0100_0193)))
+        Self(bytes.fold(0x811C_9DC5, Self::mix))
+    }
+
+    fn mix(hash: u32, byte: u8) -> u32 {
+        (hash ^ u32::from(byte)).wrapping_mul(0x0100_0193)
     }
 
     /// Returns the digest of a request. `target` is its path and query.
     #[must_use]
     pub fn page(method: &str, target: &str) -> Self {
-        let hash = Self::new(method, target).0;
-        let is_file = target.bytes().take_while(|byte| *byte != b'?').any(|byte| byte == b'.');
+        let mut bytes = target.bytes();
+        let mut path_hash = Self::new(method, "").0;
+        let mut is_file = false;
+        for byte in bytes.by_ref().take_while(|byte| *byte != b'?') {
+            path_hash = Self::mix(path_hash, byte);
+            is_file |= byte == b'.';
+        }
+        let hash = (bytes.fold(path_hash, Self::mix) & !Self::PATH) | (path_hash & Self::PATH);
         Self(if is_file { hash | Self::FILE } else { hash & !Self::FILE })
     }
 
     /// Whether the page looks like a file, such as `/.env` or `/wp-login.php`. Scanners request these repeatedly.
     const fn is_file(self) -> bool {
         (self.0 & Self::FILE) != 0
+    }
+
+    /// A number below 64 that is the same for all queries on one path.
+    const fn path_slot(self) -> usize {
+        ((self.0 & Self::PATH) >> Self::PATH.trailing_zeros()) as usize
     }
 
     const fn slot(self) -> usize {
@@ -147,6 +173,51 @@ struct FailureRun {
     regressions: Option<Streak>,
     /// The pages that keep failing, except for files that never worked.
     pages: [Option<FailingPage>; FAILING_PAGES_MAX],
+    hang: WidespreadHang,
+}
+
+/// Tracks a hang that is spread over so many pages that no single page fails repeatedly. Files are ignored, because
+/// scanners request them, and because they are usually served even if the rest of the program hangs.
+#[derive(Debug, Default)]
+struct WidespreadHang {
+    streak: Option<Streak>,
+    /// One bit for each path in the streak.
+    paths: u64,
+    /// The pages that were served during the run, such as the front page. They say nothing about the other pages.
+    unaffected: [Digest; FAILING_PAGES_MAX],
+}
+
+impl WidespreadHang {
+    fn record_hang(&mut self, now: MonotonicTime, page: Digest, has_worked: bool) {
+        if page.is_file() {
+            return;
+        }
+        let slot = &mut self.unaffected[page.slot() % FAILING_PAGES_MAX];
+        if *slot == page {
+            *slot = Digest::default();
+        }
+        let streak = self.streak.get_or_insert(Streak::new(now));
+        streak.record(now);
+        if streak.failures == 1 {
+            self.paths = 0;
+        }
+        // A long poll has a new query each time, so a query only counts as a separate path if it worked earlier.
+        self.paths |= 1 << if has_worked { page.slot() } else { page.path_slot() };
+    }
+
+    /// Ends the streak, unless the page was already being served during the hang. A long poll that returns ends it too.
+    fn record_success(&mut self, page: Digest) {
+        let slot = &mut self.unaffected[page.slot() % FAILING_PAGES_MAX];
+        if !page.is_file() && *slot != page {
+            *slot = page;
+            self.streak = None;
+        }
+    }
+
+    /// The streak, if it covers enough paths.
+    const fn confirmed_streak(&self) -> Option<Streak> {
+        if self.paths.count_ones() >= HANGING_PATHS_MIN { self.streak } else { None }
+    }
 }
 
 /// Consecutive failures.
@@ -243,6 +314,7 @@ impl AddressHistory {
         self.served[page.slot()] = page;
         let Some(run) = &mut self.run else { return };
         run.regressions = None;
+        run.hang.record_success(page);
         for slot in &mut run.pages {
             slot.take_if(|held| held.page == page || !held.has_clients);
         }
@@ -285,6 +357,7 @@ impl AddressHistory {
             last_regression: None,
             regressions: None,
             pages: [None; FAILING_PAGES_MAX],
+            hang: WidespreadHang::default(),
         });
         // A response ends an outage in which no replica was reached. That time must not count against the program.
         if run.symptom == FailureSymptom::Unreached && matches!(symptom, FailureSymptom::Status(_)) {
@@ -309,6 +382,9 @@ impl AddressHistory {
         if has_worked {
             run.last_regression = Some(now);
             run.regressions.get_or_insert(Streak::new(now)).record(now);
+        }
+        if symptom == FailureSymptom::NoResponse && self.last_wait >= HANG_MIN {
+            run.hang.record_hang(now, page, has_worked);
         }
         if has_worked || !page.is_file() {
             run.record_page(now, page, has_worked || symptom == FailureSymptom::NoResponse);
@@ -369,6 +445,7 @@ impl AddressHistory {
         let confirmed = if run.has_failed_check { run.failures } else { run.conclusive };
         let is_confirmed = confirmed >= FAILURES_MIN && has_lasted(run.first, run.last, now);
         let streaks = run.pages.iter().flatten().map(|held| held.streak).chain(run.regressions);
+        let streaks = streaks.chain(run.hang.confirmed_streak());
         let outages = streaks.filter(|streak| streak.is_outage(now)).map(|streak| streak.first);
         let first = outages.chain(is_confirmed.then_some(run.first)).min()?;
         Some((now.duration_since(first), run.symptom))
@@ -384,7 +461,10 @@ mod tests {
     ///
     /// `+` and `!` are a 200 and a 500 on the shop's page, `4` and `5` are a scanner's 404 and 500, `?` is an abandoned
     /// request, `u` is an unreached replica, `s` is a 500 on a new path each time, and `.` is no request. `/` is a
-    /// 200 on the front page.
+    /// 200 on the front page, and `f` is a 200 on a new file.
+    ///
+    /// `h` is a hang on a new path each time, `H` is a 200 on such a path, `x` is a connection that is closed
+    /// immediately on such a path, and `d` is a hang on a new file. `q` is a hang on one path with a new query.
     fn is_failing(script: &[(&str, usize, bool)]) -> bool {
         let shop = Digest::page("GET", "/cart");
         let probe = Digest::page("GET", "/.env");
@@ -392,8 +472,18 @@ mod tests {
         let mut now = MonotonicTime::ZERO;
         for (steps, times, passes) in script {
             for (index, step) in steps.repeat(*times).chars().enumerate() {
+                let began = now;
+                let new_page = Digest::page("GET", &format!("/item/{index}"));
+                let new_file = Digest::page("GET", &format!("/{index}.php"));
+                let new_query = Digest::page("GET", &format!("/poll?after={index}"));
                 now = now.saturating_add(Duration::from_secs(2));
                 match step {
+                    'h' => history.failed(began, now, new_page, FailureSymptom::NoResponse),
+                    'H' => history.responded(began, now, new_page, 200),
+                    'x' => history.failed(now, now, new_page, FailureSymptom::NoResponse),
+                    'd' => history.failed(began, now, new_file, FailureSymptom::NoResponse),
+                    'f' => history.responded(began, now, new_file, 200),
+                    'q' => history.failed(began, now, new_query, FailureSymptom::NoResponse),
                     '+' => history.responded(now, now, shop, 200),
                     '!' => history.responded(now, now, shop, 500),
                     '/' => history.responded(now, now, Digest::page("GET", "/"), 200),
@@ -426,6 +516,9 @@ mod tests {
             ("a page hangs from the start, and the front page is served", &[("?/", 14, true)]),
             ("the same, in bursts", &[("???///", 6, true)]),
             ("the same, while a scanner gets errors", &[("?/5", 10, true)]),
+            ("many pages hang, and the front page is served", &[("h/", 16, true)]),
+            ("the same, and files are served", &[("hh/hf", 8, true)]),
+            ("many pages hang, and only the check passes", &[("h", 28, true)]),
             ("an outage begins during a scan", &[("5", 100, true), ("5", 30, false)]),
             ("half of the requests fail", &[("+!", 15, true)]),
             ("a scanner gets 404 meanwhile", &[("!444", 8, false)]),
@@ -467,6 +560,11 @@ mod tests {
             ("a page that hangs has a quarter of the requests", &[("?///", 50, true)]),
             ("long polls that sometimes return, next to the front page", &[("+?/?/?/?/?/?/?/?/?/?/", 10, true)]),
             ("a page no longer hangs, next to the front page", &[("?/", 50, true), ("+", 1, true)]),
+            ("long polls with a cursor in the query", &[("q/", 100, true)]),
+            ("long polls with a cursor in the path, which sometimes return", &[("h/h/h/h/h/h/h/h/h/h/H", 10, true)]),
+            ("a scanner's connections are closed", &[("x/", 100, true)]),
+            ("a scanner's requests for files hang", &[("d/", 100, true)]),
+            ("many pages no longer hang", &[("h/", 50, true), ("H", 1, true)]),
             ("no client for a long time", &[("!", 100, false), (".", 460, false)]),
         ] {
             assert!(!is_failing(script), "{what}");
