@@ -373,8 +373,35 @@ fn missing_program_is_reported() {
     let added = hosts.cli(0, "workload add api --run /srv/none --on any");
     assert_eq!(added.exit, 5, "{}", added.json);
     assert!(began.elapsed() < WAIT_TIMEOUT, "{}", added.json);
-    // A replica without a port or health check counts as running during each brief start attempt.
+    // Each node's first start attempts briefly count as running.
     hosts.until(0, "workload show api", |shown| shown["status"]["state"] == "down");
     let status = hosts.until(0, "status", |status| status["problems"].to_string().contains("WORKLOAD_DOWN"));
     assert!(status["problems"].to_string().contains("could not run /srv/none: No such file"), "{status}");
+    let problems = status["problems"].as_array().unwrap();
+    let down = problems.iter().find(|problem| problem["code"] == "WORKLOAD_DOWN").unwrap();
+    assert!(down["hint"].to_string().contains("postroad workload set api --run"), "{down}");
+}
+
+// The node's report does not include this problem, so the other nodes have to ask for it.
+#[test]
+fn status_shows_a_local_problem_of_another_node() {
+    let mut hosts = cluster(PROGRAM);
+    join_relays(&mut hosts);
+    let taken = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+    let address = taken.local_addr().unwrap();
+    let program = hosts.path("api").display().to_string();
+    let add = format!("workload add api --run {program} --on ams-1 --port {} --health-command /bin/true", free_port());
+    hosts.cli(0, &add).done();
+    hosts.cli(0, &format!("workload set api --from fra-1={address}"));
+    let subjects = |status: &Value| -> Vec<Value> {
+        let problems = status["problems"].as_array().unwrap().iter();
+        let failures = problems.filter(|problem| problem["code"] == "LINK_LISTEN_FAILED");
+        failures.map(|problem| problem["subject"].clone()).collect()
+    };
+    // The control node, the affected node and a third node each list it once.
+    for (host, subject) in [(0, "link api on fra-1"), (1, "link api"), (2, "link api on fra-1")] {
+        hosts.until(host, "status", |status| subjects(status) == [subject]);
+    }
+    drop(taken);
+    hosts.until(0, "status", |status| subjects(status).is_empty());
 }

@@ -8,7 +8,10 @@ use postroad_actors::{
     relays::status::{Relays, Session},
     status::{self, Status},
 };
-use postroad_api::{endpoint, status::contact::Contact};
+use postroad_api::{
+    endpoint,
+    status::{contact::Contact, problem},
+};
 use postroad_cluster::{
     control::wire::control::{ControlRequest, ControlResponse},
     id::NodeId,
@@ -25,7 +28,7 @@ use super::{
     names::NodeNames,
     request::{ApiRequest, Route, serve},
 };
-use crate::api::compat::tolerant;
+use crate::{api::compat::tolerant, model::alerts::serious_problems_of_nodes};
 
 pub(super) const ROUTES: &[Route] = &[
     serve(endpoint::STATUS_SHOW.pattern, &ApiState::status_show),
@@ -90,9 +93,14 @@ impl ApiState {
     async fn status_with_fleet(&self, call: &ApiRequest) -> (Status, Option<String>) {
         let mut status = self.status().await.into_inner();
         if self.consensus().is_ok() || call.forwarded {
+            let reported = self.problems_of_nodes(&status, status.node.name.as_str()).await;
+            status.problems.extend(reported);
+            problem::sort(&mut status.problems);
+            status.severity = problem::worst(&status.problems);
             return (status, None);
         }
-        let page = timeout(FACTS_TIMEOUT, self.forward_to_control("/api/console/problems")).await.ok().flatten();
+        let address = format!("/api/console/problems?for={}", self.context().name);
+        let page = timeout(FACTS_TIMEOUT, self.forward_to_control(&address)).await.ok().flatten();
         let fleet = page.and_then(Result::ok).and_then(|page| tolerant::known::<Vec<Problem>>(&page.data).ok());
         let Some(fleet) = fleet else {
             let warning = "showing only this node's local view, because no control node has reported the cluster state";
@@ -100,6 +108,16 @@ impl ApiState {
         };
         status.add_problems(fleet);
         (status, None)
+    }
+
+    /// Asks the nodes for the serious problems that only they can see. `requester` already knows its own problems.
+    async fn problems_of_nodes(&self, status: &Status, requester: &str) -> Vec<Problem> {
+        // Without a leader, every node would only repeat the effects of that.
+        if status.flows.fleet.is_none() {
+            return Vec::new();
+        }
+        self.poll_all_nodes().await;
+        serious_problems_of_nodes(&status.problems, &self.own_overview().await.cards, requester)
     }
 
     async fn contact_page(&self, call: &ApiRequest) -> ApiResult {
@@ -128,10 +146,17 @@ impl ApiState {
         }
     }
 
-    /// Lists the cluster-wide problems, excluding those that are local to this node.
-    async fn problems_page(&self, _: &ApiRequest) -> ApiResult {
+    /// Lists the cluster-wide problems, excluding those that are local to this node. With `for=NODE`, the list also has
+    /// the serious local problems of every node other than that one.
+    async fn problems_page(&self, call: &ApiRequest) -> ApiResult {
         let status = self.recent_status().await;
-        Ok(endpoint::PROBLEMS_PAGE.answer(&status.problems.iter().filter(|problem| !problem.local).cloned().collect()))
+        let mut problems: Vec<Problem> = status.problems.iter().filter(|problem| !problem.local).cloned().collect();
+        let filters = call.filters();
+        let requester = filters.get("for");
+        if !requester.is_empty() {
+            problems.extend(self.problems_of_nodes(&status, requester).await);
+        }
+        Ok(endpoint::PROBLEMS_PAGE.answer(&problems))
     }
 
     /// The status of this node. On a control node, it also covers the cluster.

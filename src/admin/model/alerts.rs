@@ -5,7 +5,13 @@ use std::collections::{BTreeMap, btree_map::Entry};
 
 use postroad_actors::problem::{Problem, Severity};
 use postroad_api::page::{node_stats::NodeStats, overview::NodeCard};
-use postroad_cluster::{id::NodeId, printable::some};
+use postroad_cluster::{
+    alert::limits::{MESSAGE_CHARACTERS_MAX, SUBJECT_CHARACTERS_MAX},
+    id::NodeId,
+    printable::{cleaned, some},
+};
+
+use super::{incidents::is_loss, overview::CURRENT_REPORT_MS};
 
 /// The problem that the cluster-wide checks already report for every node.
 const CLUSTER_WIDE_CODE: &str = "POLICY_LEASE_ENDING";
@@ -38,11 +44,36 @@ impl RecentProblems {
 pub fn alerts(mut known: Vec<Problem>, cards: &[NodeCard], me: NodeId) -> Vec<Problem> {
     let fleet: Vec<Problem> = known.iter().filter(|problem| !problem.local).cloned().collect();
     known.retain(|problem| !problem.local || problem.code == CLUSTER_WIDE_CODE || !is_reported(problem, &fleet));
+    let reported = reported_problems(&known, cards.iter().filter(|card| card.id != me));
+    known.extend(reported);
+    known
+}
+
+/// The problems of other nodes that belong in `status`: those that make the cluster degraded or failing, and that
+/// `known` does not cover. The node `requester` is skipped, because it knows its own problems.
+pub(crate) fn serious_problems_of_nodes(known: &[Problem], cards: &[NodeCard], requester: &str) -> Vec<Problem> {
+    let is_current = |card: &&NodeCard| card.heard.age_ms.is_some_and(|age| age <= CURRENT_REPORT_MS);
+    let others = cards.iter().filter(is_current).filter(|card| card.name != requester);
+    let mut problems = reported_problems(known, others);
+    // Only the leader decides that a node is lost.
+    problems.retain(|problem| problem.severity >= Severity::Degraded && !is_loss(problem));
+    for problem in &mut problems {
+        problem.local = false;
+        problem.code = cleaned(&problem.code, SUBJECT_CHARACTERS_MAX);
+        problem.subject = cleaned(&problem.subject, SUBJECT_CHARACTERS_MAX);
+        problem.message = cleaned(&problem.message, MESSAGE_CHARACTERS_MAX);
+        problem.hint = cleaned(&problem.hint, MESSAGE_CHARACTERS_MAX);
+    }
+    problems
+}
+
+/// The problems that these nodes report about themselves, except for those that `known` covers.
+fn reported_problems<'a>(known: &[Problem], cards: impl Iterator<Item = &'a NodeCard>) -> Vec<Problem> {
     let mut found: Vec<(Problem, Vec<&str>)> = Vec::new();
     let mut places: BTreeMap<(&str, &str), usize> = BTreeMap::new();
-    for card in cards.iter().filter(|card| card.id != me && !card.silent()) {
+    for card in cards.filter(|card| !card.silent()) {
         let reported = card.heard.stats.iter().flat_map(|stats| &stats.alerts);
-        for alert in reported.filter(|alert| !is_reported_for(alert, &card.name, &known)) {
+        for alert in reported.filter(|alert| !is_reported_for(alert, &card.name, known)) {
             match places.entry((&alert.code, &alert.subject)) {
                 Entry::Occupied(at) => {
                     let (first, nodes) = &mut found[*at.get()];
@@ -56,8 +87,7 @@ pub fn alerts(mut known: Vec<Problem>, cards: &[NodeCard], me: NodeId) -> Vec<Pr
             }
         }
     }
-    known.extend(found.into_iter().map(|(alert, nodes)| alert_problem(alert, &nodes)));
-    known
+    found.into_iter().map(|(alert, nodes)| alert_problem(alert, &nodes)).collect()
 }
 
 /// The problems to send notifications for: those that the node `me` knows, and those that other nodes report, each with
@@ -160,6 +190,24 @@ mod tests {
             }
             assert_eq!(check(Vec::new()).len(), 1, "an alert that the node keeps reporting stays active");
         }
+    }
+
+    #[test]
+    fn status_gets_only_the_current_and_serious_problems_of_other_nodes() {
+        let degraded = |code, about| Problem { severity: Severity::Degraded, ..alert(code, about, "a\nb", 1, true) };
+        let own = vec![
+            degraded("CLOCK_BEHIND", "clock"),
+            degraded("SESSION_DOWN", "relay fra"),
+            degraded("NODE_SILENT", "node ams"),
+            alert("ACTOR_STUCK", "actor node/self", "it is stuck", 1, true),
+        ];
+        let mut cards = [node(1, "ams", own.clone()), node(2, "web", own.clone()), node(3, "db", own)];
+        cards[2].heard.age_ms = Some(CURRENT_REPORT_MS + 1);
+        let known = [alert("RELAY_UNREACHABLE", "relay fra", "fra is not reached", 1, false)];
+        let found = serious_problems_of_nodes(&known, &cards, "ams");
+        let [clock] = &found[..] else { panic!("{found:?}") };
+        assert_eq!((clock.subject.as_str(), clock.message.as_str()), ("clock on web", "web reports: a·b"));
+        assert!(!clock.local);
     }
 
     #[test]

@@ -152,7 +152,7 @@ fn node_severity(report: &LastReport, node: &str, problems: &[Problem]) -> Sever
 }
 
 /// A report that is older than this was not received in the current round of requests.
-const CURRENT_REPORT_MS: u64 = 5_000;
+pub(super) const CURRENT_REPORT_MS: u64 = 5_000;
 
 /// Marks a node as unreachable if the leader has lost it and it has not just reported. The first page after a failure
 /// is rendered before the request to that node times out.
