@@ -4,6 +4,7 @@
 //! so it works on a response from any node of any release.
 
 use postroad_actors::problem::{Problem, Severity};
+use postroad_api::status::workload::RolloutStatus;
 use postroad_cluster::alert::outage;
 use postroad_core::collect::StableSort;
 
@@ -52,7 +53,9 @@ pub fn incidents(problems: &[Problem]) -> Vec<Incident<'_>> {
     let alone = |cause| Incident { cause, consequences: Vec::new() };
     let mut found: Vec<Incident<'_>> = losses.iter().copied().map(alone).collect();
     for problem in others {
-        match losses.iter().position(|loss| is_consequence(problem, name(loss), problems)) {
+        // The problems are sorted worst first, so a cause comes before the milder problems that it explains.
+        let loss = losses.iter().position(|loss| is_consequence(problem, name(loss), problems));
+        match loss.or_else(|| found.iter().position(|incident| is_explained_by(problem, incident.cause))) {
             Some(at) => found[at].consequences.push(problem),
             None => found.push(alone(problem)),
         }
@@ -78,6 +81,19 @@ fn is_consequence(problem: &Problem, lost: &str, all: &[Problem]) -> bool {
         "MEDIA_BALANCER_SILENT" => problem.subject.rsplit_once(" on ").is_some_and(|(_, node)| node == lost),
         "ADDRESS_FAILING" | "LINK_DOWN" | "WORKLOAD_DOWN" | "WORKLOAD_FEW_COPIES" | "WORKLOAD_UNFENCED" => {
             message_names_node(problem, lost)
+        }
+        _ => false,
+    }
+}
+
+/// Whether a problem only repeats `cause`, which is not a lost node.
+fn is_explained_by(problem: &Problem, cause: &Problem) -> bool {
+    match (cause.code.as_str(), problem.code.as_str()) {
+        // Without a leader, no node is reported as lost.
+        ("CONTROL_NO_LEADER", "SESSION_DOWN" | "RELAY_UNSTABLE") => message_names_node(cause, name(problem)),
+        // After a rollback, the failed rollout and the outage concern different revisions.
+        ("WORKLOAD_DOWN", "WORKLOAD_ROLLOUT_FAILED") => {
+            problem.subject == cause.subject && problem.message.ends_with(RolloutStatus::NO_PROVEN_REVISION)
         }
         _ => false,
     }
@@ -119,5 +135,48 @@ mod tests {
             .map(|incident| (incident.cause.subject.as_str(), incident.consequences.len(), incident.outages().count()));
         let expected = [("control fra", 5, 1), ("link fra", 0, 0), ("relay par", 0, 0), ("node fra", 0, 0)];
         assert_eq!(found.collect::<Vec<_>>(), expected);
+    }
+
+    /// Returns the subject of each incident's cause, and the number of its consequences.
+    fn group(problems: &[(Severity, &str, &str, &str)]) -> Vec<(String, usize)> {
+        let mut all = Vec::new();
+        for &(severity, code, subject, message) in problems {
+            let [code, subject, message] = [code, subject, message].map(str::to_owned);
+            all.push(Problem {
+                severity,
+                code,
+                subject,
+                since: WallTime(0),
+                message,
+                hint: String::new(),
+                local: false,
+            });
+        }
+        incidents(&all).iter().map(|incident| (incident.cause.subject.clone(), incident.consequences.len())).collect()
+    }
+
+    #[test]
+    fn lost_quorum_is_one_incident() {
+        let message = "the cluster has no leader; ams cannot reach 2 of the 3 voting control nodes: fra, par";
+        let found = group(&[
+            (Severity::Failing, "CONTROL_NO_LEADER", "control", message),
+            (Severity::Degraded, "SESSION_DOWN", "relay fra", ""),
+            (Severity::Degraded, "SESSION_DOWN", "relay par", ""),
+            (Severity::Degraded, "SESSION_DOWN", "relay lon", ""),
+        ]);
+        assert_eq!(found, [("control".to_owned(), 2), ("relay lon".to_owned(), 0)]);
+    }
+
+    #[test]
+    fn failed_first_start_is_one_incident() {
+        let first = "revision 1 failed on fra: exit status 1; there is no proven revision to roll back to";
+        let found = group(&[
+            (Severity::Failing, "WORKLOAD_DOWN", "workload api", ""),
+            (Severity::Failing, "WORKLOAD_DOWN", "workload shop", ""),
+            (Severity::Degraded, "WORKLOAD_ROLLOUT_FAILED", "workload api", first),
+            (Severity::Degraded, "WORKLOAD_ROLLOUT_FAILED", "workload shop", "rolled back to revision 1"),
+        ]);
+        let expected = [("workload api", 1), ("workload shop", 0), ("workload shop", 0)];
+        assert_eq!(found, expected.map(|(subject, count)| (subject.to_owned(), count)));
     }
 }

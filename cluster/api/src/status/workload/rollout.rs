@@ -38,6 +38,10 @@ pub struct RolloutStatus {
 }
 
 impl RolloutStatus {
+    /// The end of the description of a failed rollout that was not rolled back. A `Problem` has no field for this.
+    #[doc(hidden)]
+    pub const NO_PROVEN_REVISION: &str = "there is no proven revision to roll back to";
+
     /// Builds the status of a rollout from the cluster state. `name` resolves a node ID to its name.
     #[must_use]
     pub fn of(rollout: &Rollout, name: &dyn Fn(NodeId) -> String) -> Self {
@@ -84,7 +88,7 @@ impl RolloutStatus {
                 format!("revision {revision} is proven, and the other replicas are being updated")
             }
             RolloutState::Done => format!("revision {revision} is proven and rolled out"),
-            RolloutState::Failed => format!("{cause}; there is no proven revision to roll back to"),
+            RolloutState::Failed => format!("{cause}; {}", Self::NO_PROVEN_REVISION),
             RolloutState::RollingBack => format!("{cause}; rolling back to revision {target}"),
             RolloutState::RolledBack => format!("{cause}; rolled back to revision {target}"),
             RolloutState::RollbackFailed => {
