@@ -13,7 +13,7 @@ use crate::{
     capability::Capability,
     disks::DiskUsage,
     id::{CircuitId, LinkId, NodeId, Version},
-    limits::REPORT_BYTES_MAX,
+    limits::{REPORT_BYTES_MAX, REPORT_CIRCUITS_MAX},
     refusal::{Refusal, code},
     relays::{
         drain::{LoadReport, RelayLoad},
@@ -54,6 +54,10 @@ macro_rules! fleet_report {
             pub loads: BTreeMap<NodeId, RelayLoad>,
             /// Its individual circuits, at most [`crate::limits::REPORT_CIRCUITS_MAX`].
             pub circuits: Vec<CircuitReport>,
+            /// Where its circuits lose full-size packets.
+            #[doc(hidden)]
+            #[serde(default, with = "Since::<5>")]
+            pub narrow_paths: NarrowPaths,
             /// The links whose target it cannot reach, at most [`crate::limits::REPORT_TARGETS_MAX`].
             #[serde(default, with = "Since::<2>")]
             pub failing_targets: BTreeMap<LinkId, TargetFailure>,
@@ -128,6 +132,35 @@ pub struct ListenFailure {
     pub reason: String,
 }
 
+/// The paths of a node's circuits that carry only small packets, because their MTU is too low.
+#[doc(hidden)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct NarrowPaths {
+    /// The relays on those paths.
+    pub relays: BTreeSet<NodeId>,
+    /// The peers to which a circuit has no other path, at most [`crate::limits::REPORT_CIRCUITS_MAX`].
+    pub blocked_peers: BTreeSet<NodeId>,
+}
+
+impl NarrowPaths {
+    /// Adds a circuit to `peer`, given each relay that could carry it and whether that relay drops full-size packets.
+    pub fn add_circuit(&mut self, peer: NodeId, candidates: impl Iterator<Item = (NodeId, bool)>) {
+        let mut has_narrow_path = false;
+        let mut has_working_path = false;
+        for (relay, is_narrow) in candidates {
+            if is_narrow {
+                self.relays.insert(relay);
+                has_narrow_path = true;
+            } else {
+                has_working_path = true;
+            }
+        }
+        if has_narrow_path && !has_working_path && self.blocked_peers.len() < REPORT_CIRCUITS_MAX {
+            self.blocked_peers.insert(peer);
+        }
+    }
+}
+
 /// A circuit as the node at one end reports it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CircuitReport {
@@ -143,7 +176,7 @@ pub struct CircuitReport {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::limits::{REPORT_CIRCUITS_MAX, SESSIONS_MAX};
+    use crate::limits::SESSIONS_MAX;
 
     #[test]
     fn accepts_a_full_report_and_rejects_an_oversized_report() {

@@ -8,7 +8,7 @@ use std::sync::{
 
 use postroad_simulations::network::PathCondition;
 
-use crate::support::{Fleet, Flow, receive, run, seconds, send, until, within};
+use crate::support::{Fleet, Flow, receive, run, seconds, send, until, until_slowly, within};
 
 /// A UDP payload size that is enough for sessions and small probes, but not for a circuit's full packets.
 const NARROW_BYTES: usize = 1_200;
@@ -45,6 +45,24 @@ fn flows_survive_relay_that_starts_dropping_full_size_packets() {
         })
         .await;
         within("the flow continues", seconds(1), flow.echo()).await;
+    });
+}
+
+#[test]
+fn cluster_reports_link_whose_consumer_drops_full_size_packets() {
+    run(|| async {
+        let mut fleet = Fleet::new(123, PathCondition::default(), 2).await;
+        tokio::time::sleep(seconds(10)).await;
+        let mut flow = fleet.open().await;
+        fleet.narrow(fleet.web, NARROW_BYTES);
+        send(&mut *flow.near.write, flow.number, 8, 20_000).await.unwrap();
+        let shown = |code: &str| {
+            let problems = fleet.fleet_status().problems;
+            problems.iter().any(|problem| problem.code == code && problem.message.contains("full-size packets"))
+        };
+        until_slowly("the link is reported", seconds(60), || shown("LINK_DOWN") && shown("PACKETS_TOO_LARGE")).await;
+        fleet.narrow(fleet.web, SMALLEST_MTU_BYTES);
+        until_slowly("the problems clear", seconds(60), || !shown("LINK_DOWN") && !shown("PACKETS_TOO_LARGE")).await;
     });
 }
 
