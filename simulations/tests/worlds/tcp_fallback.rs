@@ -82,7 +82,8 @@ fn status_reports_which_side_blocks_udp() {
         block_udp(&fleet.world, fra, false);
         block_udp(&fleet.world, web, true);
         assert!(matches!(&hints(web).await[..], [(true, hint)] if hint.starts_with("Allow outgoing UDP")));
-        assert_eq!(hints(AMS).await, []);
+        let found = hints(AMS).await;
+        assert!(matches!(&found[..], [(false, hint)] if hint.starts_with("Allow outgoing UDP from web")), "{found:?}");
     });
 }
 

@@ -8,7 +8,7 @@ use postroad_core::collect::Collect;
 use crate::{
     component::StatusInput,
     problem::{ProblemCollector, Severity, persistent, some},
-    relays::status::{Session, Status},
+    relays::status::Status,
 };
 
 const COST: &str = "TCP uses more CPU and stalls on every lost packet";
@@ -25,11 +25,30 @@ pub(super) fn find(status: &Status, input: &StatusInput<'_>, collector: &mut Pro
         collector.add(persistent(Severity::AtRisk, "UDP_BLOCKED"), format!("relay {name}"), message, hint);
         closed.insert(relay.id);
     }
+    let mut is_own_reported = false;
+    for (node, report) in &input.reports {
+        // A closed relay's firewall is already reported, and usually blocks that relay's own sessions too.
+        if report.relays_over_tcp.is_empty() || closed.contains(node) {
+            continue;
+        }
+        let reached = report.relays.iter().filter(|(_, reached)| reached.is_ok()).map(|(relay, _)| *relay);
+        let others = reached.filter(|relay| relay != node && !closed.contains(relay));
+        let sessions = others.map(|relay| (input.name(relay), report.relays_over_tcp.contains(&relay)));
+        let name = input.name(*node);
+        if let Some((message, hint)) = describe_fallback(&name, sessions) {
+            // The subject extends that of the node's own problem, so both produce a single alert.
+            collector.add(persistent(Severity::AtRisk, "UDP_BLOCKED"), format!("sessions on {name}"), message, hint);
+            is_own_reported |= *node == input.me;
+        }
+    }
     let others = status
         .sessions
         .iter()
         .filter(|session| session.up && session.relay != input.me && !closed.contains(&session.relay));
-    own(&others.collect::<Vec<_>>(), collector);
+    let sessions = others.map(|session| (session.name.clone(), session.over_tcp_seconds.is_some()));
+    if !is_own_reported && let Some((message, hint)) = describe_fallback("this node", sessions) {
+        collector.add_own(persistent(Severity::AtRisk, "UDP_BLOCKED"), "sessions", message, hint);
+    }
     if let Some(reason) = status.relay_service.as_ref().and_then(|relay| relay.tcp_failure.as_ref()) {
         let message = format!("nodes on networks that block UDP cannot reach this relay: {reason}");
         let hint = "Free the TCP port of the relay's listen address. The node retries automatically";
@@ -58,22 +77,18 @@ fn is_closed(relay: NodeId, input: &StatusInput<'_>) -> bool {
     with_other_udp > 0 || with_no_other_relay > 1
 }
 
-/// Reports the problems that this node can infer from its own sessions.
-fn own(sessions: &[&Session], collector: &mut ProblemCollector<'_>) {
-    let over_tcp: Vec<&str> = sessions
-        .iter()
-        .filter(|session| session.over_tcp_seconds.is_some())
-        .map(|session| session.name.as_str())
-        .collect();
+/// Returns a message and a hint if some of a node's sessions use TCP. `sessions` has the name of each relay, and
+/// whether it is reached over TCP.
+fn describe_fallback(node: &str, sessions: impl Iterator<Item = (String, bool)>) -> Option<(String, String)> {
+    let (over_tcp, over_udp): (Vec<_>, Vec<_>) = sessions.partition(|(_, is_over_tcp)| *is_over_tcp);
     if over_tcp.is_empty() {
-        return;
+        return None;
     }
-    let names = some(&over_tcp);
-    let hint = if over_tcp.len() < sessions.len() {
-        format!("Allow incoming UDP in the firewall on {names}. This node can reach other relays over UDP. {COST}")
+    let names = some(over_tcp.iter().map(|(name, _)| name));
+    let hint = if over_udp.is_empty() {
+        format!("Allow outgoing UDP from {node} to the relays' ports, and incoming UDP on {names}. {COST}")
     } else {
-        format!("Allow outgoing UDP to the relays' ports, and incoming UDP on {names}. {COST}")
+        format!("Allow incoming UDP in the firewall on {names}, because {node} reaches other relays over UDP. {COST}")
     };
-    let message = format!("traffic to {names} has fallen back to TCP, because UDP gets no response");
-    collector.add_own(persistent(Severity::AtRisk, "UDP_BLOCKED"), "sessions", message, hint);
+    Some((format!("traffic from {node} to {names} has fallen back to TCP, because UDP gets no response"), hint))
 }
