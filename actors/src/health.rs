@@ -3,6 +3,7 @@
 //! - `prober` is the actor that probes servers.
 //! - `judge` is the actor that runs the vote.
 //! - `ingress` has the actors that keep dead hosts out of DNS, and `names` reports their status.
+//! - `responder` reports DNS responders that cannot listen.
 //! - [`status`] describes the servers for operators, and `problems` finds those that need attention.
 
 mod ingress;
@@ -10,6 +11,7 @@ mod judge;
 mod names;
 mod prober;
 mod problems;
+mod responder;
 mod staleness;
 pub mod status;
 
@@ -64,6 +66,8 @@ pub struct Health {
     past: Mutex<VecDeque<(WallTime, Arc<Frame>)>>,
     /// The addresses at which clients reach this node's ingress.
     own_addresses: Mutex<BTreeSet<SocketAddr>>,
+    /// Why this node's DNS responder cannot listen.
+    responder_failure: Mutex<Option<String>>,
 }
 
 impl fmt::Debug for Health {
@@ -78,7 +82,14 @@ impl Health {
         server_probes: Arc<dyn ServerProbes>,
         consensus: Option<Consensus>,
     ) -> Arc<Self> {
-        Arc::new(Self { node, server_probes, consensus, past: Mutex::default(), own_addresses: Mutex::default() })
+        Arc::new(Self {
+            node,
+            server_probes,
+            consensus,
+            past: Mutex::default(),
+            own_addresses: Mutex::default(),
+            responder_failure: Mutex::default(),
+        })
     }
 
     /// Returns the servers that clients get for a route according to this node's snapshot, or `None` if the route does
@@ -207,12 +218,15 @@ impl Component for Health {
             let sessions = reached.map(|(relay, _)| *relay).collect_set();
             let _ = judge.send(JudgeEvent::Reported { from, report: report.health.clone(), sessions });
         }
-        // Skip nodes that are not involved in DNS, so that their reports cost the publisher nothing.
-        let is_recorded = self.consensus.as_ref().is_some_and(|group| group.state().health.ingress.contains_key(&from));
-        if (is_recorded || report.health.ingress != IngressReport::default())
+        let Some(state) = self.consensus.as_ref().map(Consensus::state) else { return };
+        let recorded = &state.health.ingress;
+        let working = report.circuits.iter().filter(|circuit| circuit.relay.is_some());
+        let peers = working.map(|circuit| circuit.peer).filter(|peer| recorded.contains_key(peer)).collect_set();
+        // Skip nodes that know nothing about DNS or ingress nodes, so that their reports cost the publisher nothing.
+        if (recorded.contains_key(&from) || !peers.is_empty() || report.health.ingress != IngressReport::default())
             && let Some(publisher) = addresses::dns_publisher(&self.node.registry)
         {
-            let _ = publisher.send(PublisherEvent::Reported { from, report: report.health.ingress.clone() });
+            let _ = publisher.send(PublisherEvent::Reported { from, report: report.health.ingress.clone(), peers });
         }
     }
 
@@ -223,5 +237,6 @@ impl Component for Health {
     fn problems(status: &HealthSummary, input: &StatusInput<'_>, collector: &mut ProblemCollector<'_>) {
         problems::find(status, input, collector);
         names::find_problems(input, collector);
+        responder::find_problems(input, collector);
     }
 }

@@ -105,6 +105,8 @@ pub(super) fn report(health: &Health) -> IngressReport {
         has_responder: host.has_responder(),
         reaches: opinions(&health.node),
         failure: publisher(&health.node).and_then(|publisher| publisher.failure()),
+        plain_port: host.plain_port(),
+        responder_failure: health.responder_failure(),
     }
 }
 

@@ -27,13 +27,13 @@ pub(super) fn describe(state: &ClusterState, publisher: Option<&Publisher>) -> V
         let addresses = listed(&state.health.ingress, &serving);
         let mut left_out = BTreeMap::new();
         let mut drained = Vec::new();
-        for (id, is_drained) in &serving {
+        for (id, ingress) in &serving {
             let Some(node) = state.node_name(*id) else { continue };
             let mut own = ips(state, *id);
             own.retain(|ip| !addresses.contains(ip));
             if !own.is_empty() {
                 left_out.insert(node.to_string(), own);
-            } else if *is_drained {
+            } else if ingress.is_drained {
                 drained.push(node.to_string());
             }
         }
@@ -45,7 +45,11 @@ pub(super) fn describe(state: &ClusterState, publisher: Option<&Publisher>) -> V
 
 fn ips(state: &ClusterState, node: NodeId) -> Vec<IpAddr> {
     let known = state.health.ingress.get(&node);
-    known.into_iter().flat_map(|known| known.addresses.keys()).map(std::net::SocketAddr::ip).collect()
+    let addresses = known.into_iter().flat_map(|known| known.addresses.keys());
+    let mut ips: Vec<IpAddr> = addresses.map(std::net::SocketAddr::ip).collect();
+    // The addresses are sorted, and an IP address may have two ports.
+    ips.dedup();
+    ips
 }
 
 pub(super) fn find_problems(input: &StatusInput<'_>, collector: &mut ProblemCollector<'_>) {
@@ -117,9 +121,13 @@ fn check_commands(state: &ClusterState, input: &StatusInput<'_>, collector: &mut
 }
 
 /// Returns advice on which DNS records to remove for a node. Names that have no other node are omitted, because
-/// removing their records would not help.
+/// removing their records would not help. So are names that only this node can still serve.
 fn removal_advice(state: &ClusterState, names: &IngressNames, id: NodeId, node: &str) -> Option<String> {
-    let shared = names.iter().filter(|(_, serving)| serving.len() > 1 && serving.contains_key(&id));
+    let known = state.health.ingress.get(&id);
+    let is_isolated = known.is_some_and(|known| known.addresses.values().any(|found| *found == AddressState::Isolated));
+    let shared = names.iter().filter(|(_, serving)| {
+        serving.len() > 1 && serving.get(&id).is_some_and(|ingress| ingress.needs_peers || !is_isolated)
+    });
     let shared = some(shared.map(|(name, _)| name));
     if shared.is_empty() {
         return None;
@@ -134,12 +142,16 @@ fn removal_advice(state: &ClusterState, names: &IngressNames, id: NodeId, node: 
 fn unreached(state: &ClusterState, names: &IngressNames, id: NodeId) -> Vec<String> {
     let nodes = &state.health.ingress;
     let mut found = Vec::new();
-    for (address, verdict) in nodes.get(&id).into_iter().flat_map(|node| &node.addresses) {
+    let Some(node) = nodes.get(&id) else { return found };
+    for (address, verdict) in &node.addresses {
         if *verdict != AddressState::Unreached {
             continue;
         }
-        let mut own = names.values().filter(|serving| serving.get(&id) == Some(&false));
-        let is_any_reached = nodes.values().flat_map(|node| node.addresses.values()).any(|other| other < verdict);
+        let mut own = names.values().filter(|serving| {
+            serving.get(&id).is_some_and(|ingress| !ingress.is_drained && node.is_used_by(*ingress, *address))
+        });
+        let mut verdicts = nodes.values().flat_map(|node| node.addresses.values());
+        let is_any_reached = verdicts.any(|other| *other == AddressState::Reached);
         if is_any_reached && own.any(|serving| !listed(nodes, serving).contains(&address.ip())) {
             found.push(address.to_string());
         }

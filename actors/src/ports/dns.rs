@@ -19,6 +19,9 @@ pub trait DnsHost: Send + Sync + fmt::Debug + 'static {
 
     fn has_responder(&self) -> bool;
 
+    /// The port at which clients reach the ingress without TLS, if [`Self::find_addresses`] returns the TLS port.
+    fn plain_port(&self) -> Option<u16>;
+
     /// The addresses at which clients reach the ingress. Empty if they cannot be determined right now.
     fn find_addresses(&self) -> DnsFuture<BTreeSet<SocketAddr>>;
 

@@ -6,12 +6,12 @@
 use core::net::{IpAddr, SocketAddr};
 use std::collections::{BTreeMap, BTreeSet};
 
-use postroad_core::collect::Collect;
+use postroad_core::{codec::Since, collect::Collect};
 use serde::{Deserialize, Serialize};
 
 use super::limits::{INGRESS_PROBERS, NAME_ADDRESSES_MAX};
 use crate::{
-    capability::{Applied, ClusterInfo},
+    capability::{Applied, ClusterInfo, IngressNames, NameIngress},
     id::NodeId,
     printable::some,
 };
@@ -31,16 +31,46 @@ pub struct DnsNode {
     pub addresses: BTreeMap<SocketAddr, AddressState>,
     pub has_command: bool,
     pub has_responder: bool,
+    /// The port for plain HTTP, if `addresses` has every IP address with both that port and the TLS port.
+    #[serde(default, with = "Since::<5>")]
+    pub plain_port: Option<u16>,
 }
 
-/// The verdict on an address, ordered from best to worst.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+impl DnsNode {
+    /// Whether the clients of a name connect to this address of the node.
+    #[must_use]
+    pub fn is_used_by(&self, ingress: NameIngress, address: SocketAddr) -> bool {
+        match self.plain_port {
+            Some(plain) if ingress.is_secure => address.port() != plain,
+            Some(plain) => address.port() == plain,
+            None => true,
+        }
+    }
+}
+
+/// The verdict on an address.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum AddressState {
     Reached,
     /// The node is running, but probes of the address fail or have not succeeded yet.
     Unreached,
     /// The address is not reached, and the node has stopped reporting.
     Dead,
+    /// The address is reached, but the node has stopped reporting and no other node has a circuit to it. It accepts
+    /// requests that it cannot forward. Since format level 5.
+    Isolated,
+}
+
+impl AddressState {
+    /// Orders the verdicts from best to worst.
+    const fn rank(self) -> u8 {
+        match self {
+            Self::Reached => 0,
+            Self::Unreached => 1,
+            Self::Isolated => 2,
+            Self::Dead => 3,
+        }
+    }
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -63,6 +93,12 @@ pub struct IngressReport {
     pub reaches: BTreeMap<SocketAddr, bool>,
     /// Why the DNS command is failing, if the node is the leader.
     pub failure: Option<String>,
+    /// The port for plain HTTP, if `addresses` has the TLS port.
+    #[serde(default, with = "Since::<5>")]
+    pub plain_port: Option<u16>,
+    /// Why the node's DNS responder cannot listen.
+    #[serde(default, with = "Since::<5>")]
+    pub responder_failure: Option<String>,
 }
 
 /// Whether clients on the internet cannot reach the address.
@@ -104,13 +140,17 @@ fn targets(nodes: &DnsNodes, prober: NodeId) -> Vec<(NodeId, SocketAddr)> {
 }
 
 /// Returns the addresses to publish for a name. It picks the best available class, so the list is never empty (MH-21).
-/// `serving` maps each node that serves the name to whether it is drained.
+/// `serving` has the nodes that serve the name.
 #[must_use]
-pub fn listed(nodes: &DnsNodes, serving: &BTreeMap<NodeId, bool>) -> BTreeSet<IpAddr> {
+pub fn listed(nodes: &DnsNodes, serving: &BTreeMap<NodeId, NameIngress>) -> BTreeSet<IpAddr> {
     let mut candidates = Vec::new();
-    for (id, is_drained) in serving {
-        for (address, state) in nodes.get(id).into_iter().flat_map(|node| &node.addresses) {
-            candidates.push((*state, *is_drained, address.ip()));
+    for (id, ingress) in serving {
+        let Some(node) = nodes.get(id) else { continue };
+        for (address, state) in node.addresses.iter().filter(|(address, _)| node.is_used_by(*ingress, **address)) {
+            // If an isolated node runs the name's only backend, it is the only node that can still serve the name.
+            let still_serves = *state == AddressState::Isolated && !ingress.needs_peers;
+            let state = if still_serves { AddressState::Reached } else { *state };
+            candidates.push((state, ingress.is_drained, address.ip()));
         }
     }
     // Many clients have no IPv6, so a name must not lose all its A records because only IPv6 is reachable.
@@ -121,12 +161,12 @@ pub fn listed(nodes: &DnsNodes, serving: &BTreeMap<NodeId, bool>) -> BTreeSet<Ip
             }
         }
     }
-    let best = candidates.iter().map(|(state, is_drained, _)| (*state, *is_drained)).min();
-    candidates.retain(|(state, is_drained, _)| Some((*state, *is_drained)) == best);
+    let best = candidates.iter().map(|(state, is_drained, _)| (state.rank(), *is_drained)).min();
+    candidates.retain(|(state, is_drained, _)| Some((state.rank(), *is_drained)) == best);
     candidates.into_iter().map(|(_, _, ip)| ip).take(NAME_ADDRESSES_MAX).collect_set()
 }
 
-fn lists(nodes: &DnsNodes, names: &BTreeMap<String, BTreeMap<NodeId, bool>>) -> NameLists {
+fn lists(nodes: &DnsNodes, names: &IngressNames) -> NameLists {
     let lists = names.iter().map(|(name, serving)| (name.clone(), listed(nodes, serving)));
     lists.filter(|(_, addresses)| !addresses.is_empty()).collect_map()
 }
@@ -151,7 +191,11 @@ pub(super) fn replace(nodes: &mut DnsNodes, found: DnsNodes, cluster: &dyn Clust
             let Some(before) = nodes.get(id).and_then(|known| known.addresses.get(address)) else { continue };
             let is_reached = *state == AddressState::Reached;
             if is_reached != (*before == AddressState::Reached) {
-                let what = if is_reached { "reached" } else { "not reached" };
+                let what = match state {
+                    AddressState::Reached => "reached",
+                    AddressState::Unreached | AddressState::Dead => "not reached",
+                    AddressState::Isolated => "cut off from the cluster",
+                };
                 audit_lines.push(format!("the ingress of {name} is {what} at {address}"));
             }
         }
@@ -163,7 +207,7 @@ pub(super) fn replace(nodes: &mut DnsNodes, found: DnsNodes, cluster: &dyn Clust
 #[cfg(test)]
 mod tests {
     use super::{
-        AddressState::{Dead, Reached, Unreached},
+        AddressState::{Dead, Isolated, Reached, Unreached},
         *,
     };
 
@@ -181,11 +225,37 @@ mod tests {
             ([Reached, Unreached, Dead], Some(0), vec![0]),
             ([Unreached, Dead, Reached], None, vec![0, 2]),
             ([Dead, Dead, Dead], None, vec![0, 1, 2]),
+            ([Isolated, Reached, Reached], None, vec![1, 2]),
+            ([Isolated, Dead, Dead], None, vec![0]),
         ] {
             let nodes = (0..3).map(|at| (NodeId(at as u64), node(ips[at], states[at]))).collect_map();
-            let serving = (0..3).map(|id| (NodeId(id), drained == Some(id))).collect_map();
+            let ingress = |id| NameIngress { is_drained: drained == Some(id), is_secure: true, needs_peers: true };
+            let serving = (0..3).map(|id| (NodeId(id), ingress(id))).collect_map();
             let expected = expected.into_iter().map(|at: usize| ips[at].parse::<IpAddr>().unwrap()).collect_set();
             assert_eq!(listed(&nodes, &serving), expected, "{states:?} {drained:?}");
+        }
+    }
+
+    #[test]
+    fn isolated_node_stays_listed_if_it_runs_the_only_backend() {
+        let nodes = [(NodeId(1), node("192.0.2.1", Isolated)), (NodeId(2), node("192.0.2.2", Reached))].into();
+        let forwarding = NameIngress { needs_peers: true, ..NameIngress::default() };
+        let serving = [(NodeId(1), NameIngress::default()), (NodeId(2), forwarding)].into();
+        assert_eq!(listed(&nodes, &serving).len(), 2);
+    }
+
+    #[test]
+    fn name_is_judged_by_the_port_of_its_scheme() {
+        let ip = |host| IpAddr::from([192, 0, 2, host]);
+        let with_ports = |host, plain, secure| {
+            let addresses = [(SocketAddr::new(ip(host), 80), plain), (SocketAddr::new(ip(host), 443), secure)].into();
+            (NodeId(host.into()), DnsNode { addresses, plain_port: Some(80), ..DnsNode::default() })
+        };
+        let nodes = [with_ports(1, Unreached, Reached), with_ports(2, Reached, Unreached)].into();
+        for (is_secure, expected) in [(true, 1), (false, 2)] {
+            let ingress = NameIngress { is_secure, ..NameIngress::default() };
+            let serving = [(NodeId(1), ingress), (NodeId(2), ingress)].into();
+            assert_eq!(listed(&nodes, &serving), [ip(expected)].into(), "secure: {is_secure}");
         }
     }
 

@@ -1,4 +1,5 @@
-//! Tests that a dead host is removed from the DNS records that the operator's command sets, even if it was the leader.
+//! Tests that a host that fails its clients is removed from the DNS records that the operator's command sets, even if
+//! it was the leader.
 
 use std::{
     collections::BTreeSet,
@@ -22,6 +23,7 @@ use postroad_simulations::{
     network::PathCondition,
     world::{HostPlan, World},
 };
+use tokio::task::JoinHandle;
 
 use crate::support::{listen, run, seconds, until, until_slowly};
 
@@ -50,6 +52,10 @@ impl DnsHost for Host {
         false
     }
 
+    fn plain_port(&self) -> Option<u16> {
+        Some(80)
+    }
+
     fn find_addresses(&self) -> DnsFuture<BTreeSet<SocketAddr>> {
         Box::pin(ready(BTreeSet::from([SocketAddr::new(self.ip, 443)])))
     }
@@ -70,8 +76,13 @@ impl DnsHost for Host {
 }
 
 fn serve(world: &World, index: usize) {
-    let listener = listen(world, index, 443);
-    tokio::spawn(async move { while listener.accept().await.is_ok() {} });
+    serve_port(world, index, 80);
+    serve_port(world, index, 443);
+}
+
+fn serve_port(world: &World, index: usize, port: u16) -> JoinHandle<()> {
+    let listener = listen(world, index, port);
+    tokio::spawn(async move { while listener.accept().await.is_ok() {} })
 }
 
 /// Three control nodes that serve one name. The first `with_command` of them have the command.
@@ -155,5 +166,57 @@ fn without_dns_command_dead_host_problem_lists_its_record() {
         let hint = problem(&world, &seen, "CONTROL_SILENT").unwrap().hint;
         let record = format!("remove the records for shop.test that point to {}.", world.hosts[0].host.ip());
         assert!(hint.contains(&record), "{hint}");
+    });
+}
+
+#[test]
+fn http_name_is_judged_by_its_plain_port() {
+    run(|| async {
+        let provider = Arc::new(Mutex::new(Provider::default()));
+        let mut world = fleet(&provider, 3).await;
+        let ips: Vec<IpAddr> = world.hosts.iter().map(|host| host.host.ip()).collect();
+        for (index, open_port) in [(1, 443), (2, 80)] {
+            world.crash(index);
+            world.start(index).await.unwrap();
+            serve_port(&world, index, open_port);
+        }
+        tokio::time::sleep(seconds(90)).await;
+        assert_eq!(provider.lock().unwrap().records, [ips[0], ips[2]].into());
+    });
+}
+
+#[test]
+fn ingress_is_removed_from_dns_once_it_has_lost_its_peers_too() {
+    run(|| async {
+        const CPH: usize = 2;
+        const WEB: usize = 3;
+        let provider = Arc::new(Mutex::new(Provider::default()));
+        let mut world = fleet(&provider, 3).await;
+        // The address of `web` stands in for the public interface of `cph`, which stays reachable throughout.
+        let public = world.hosts[WEB].host.ip();
+        serve(&world, WEB);
+        world.configure_dns(CPH, Arc::new(Host { ip: public, provider: Some(Arc::clone(&provider)) }));
+        world.crash(CPH);
+        world.start(CPH).await.unwrap();
+        let is_listed = || provider.lock().unwrap().records.contains(&public);
+        until_slowly("the public address is listed", seconds(90), is_listed).await;
+        let cut_from = |other: usize| {
+            let cut = PathCondition { cut: true, ..PathCondition::default() };
+            world.fabric.set(world.hosts[CPH].host, world.hosts[other].host, cut);
+            world.fabric.set(world.hosts[other].host, world.hosts[CPH].host, cut);
+        };
+
+        cut_from(0);
+        cut_from(1);
+        for _ in 0..90 {
+            tokio::time::sleep(seconds(1)).await;
+            assert!(is_listed(), "cph still reaches the target through its own relay");
+        }
+        cut_from(WEB);
+        let took = until_slowly("the isolated node is removed", seconds(45), || !is_listed()).await;
+        println!("removed after {took:?}");
+        assert_eq!(provider.lock().unwrap().records.len(), 2);
+        world.fabric.heal();
+        until_slowly("the node is back in DNS", seconds(60), is_listed).await;
     });
 }

@@ -9,6 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use postroad_core::{
     behavior::{Behavior, DeliveryClass, Turn},
+    codec::Since,
     collect::Collect,
     level::Level,
     time::MonotonicTime,
@@ -33,6 +34,9 @@ pub struct Publisher {
     agreed: Agreed,
     /// The last report from each node in this term, with its arrival time.
     reports: BTreeMap<NodeId, (MonotonicTime, IngressReport)>,
+    /// When another node last reported a working circuit to each ingress node, in this term.
+    #[serde(default, with = "Since::<5>")]
+    connected: BTreeMap<NodeId, MonotonicTime>,
     is_proposing: bool,
     /// The name and addresses of the command that is currently running.
     running: Option<(String, BTreeSet<IpAddr>)>,
@@ -55,6 +59,9 @@ pub struct Agreed {
     /// Every node of the cluster, with whether it serves a name.
     members: BTreeMap<NodeId, bool>,
     lists: NameLists,
+    /// Whether the state can record isolated nodes and plain HTTP ports.
+    #[serde(default, with = "Since::<5>")]
+    has_level_5: bool,
 }
 
 impl Agreed {
@@ -66,18 +73,31 @@ impl Agreed {
         let names = cluster.ingress_names();
         let serving = names.values().flat_map(BTreeMap::keys).copied().collect_set();
         let members = cluster.domains().into_iter().map(|(id, _)| (id, serving.contains(&id))).collect_map();
-        Self { nodes: nodes.clone(), members, lists: lists(nodes, &names) }
+        let has_level_5 = cluster.check_level(Level(5)).is_ok();
+        Self { nodes: nodes.clone(), members, lists: lists(nodes, &names), has_level_5 }
     }
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Event {
-    LeadershipChanged { term: Option<u64> },
-    StateChanged { agreed: Agreed },
-    Reported { from: NodeId, report: IngressReport },
+    LeadershipChanged {
+        term: Option<u64>,
+    },
+    StateChanged {
+        agreed: Agreed,
+    },
+    /// `peers` are the ingress nodes to which the reporting node has a working circuit.
+    Reported {
+        from: NodeId,
+        report: IngressReport,
+        #[serde(default, with = "Since::<5>")]
+        peers: BTreeSet<NodeId>,
+    },
     VoteTimer,
     ProposalDone,
-    CommandEnded { error: Option<String> },
+    CommandEnded {
+        error: Option<String>,
+    },
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -151,6 +171,7 @@ impl Publisher {
         self.term = term;
         self.since = now;
         self.reports.clear();
+        self.connected.clear();
         self.runs.clear();
         if term.is_some() {
             effects.push(Effect::VoteLater);
@@ -162,6 +183,17 @@ impl Publisher {
     fn is_unresponsive(&self, node: NodeId, now: MonotonicTime) -> bool {
         let heard = self.reports.get(&node).map_or(self.since, |(at, _)| *at);
         now.duration_since(heard) >= REPORT_STALE
+    }
+
+    /// Whether a node has lost both the control nodes and its peers. A host that has only lost the control nodes still
+    /// serves its clients.
+    fn is_isolated(&self, node: NodeId, before: AddressState, now: MonotonicTime) -> bool {
+        let reported = self.reports.get(&node).map(|(at, _)| *at);
+        match reported.max(self.connected.get(&node).copied()) {
+            Some(last_contact) => now.duration_since(last_contact) >= REPORT_STALE,
+            // A leader change must not restore an address (MH-22).
+            None => before == AddressState::Isolated || self.is_unresponsive(node, now),
+        }
     }
 
     fn count_votes(&self, now: MonotonicTime) -> BTreeMap<(NodeId, SocketAddr), Votes> {
@@ -181,9 +213,9 @@ impl Publisher {
     }
 
     fn verdict(&self, node: NodeId, before: AddressState, votes: Votes, now: MonotonicTime) -> AddressState {
-        // A host that has only lost contact with the control nodes still serves its clients.
         if votes.reaching > 0 && votes.missing <= Rules::default().outweigh * votes.reaching {
-            return AddressState::Reached;
+            let is_isolated = self.agreed.has_level_5 && self.is_isolated(node, before, now);
+            return if is_isolated { AddressState::Isolated } else { AddressState::Reached };
         }
         if self.is_unresponsive(node, now) {
             return AddressState::Dead;
@@ -196,7 +228,7 @@ impl Publisher {
         if votes.probers == 0 {
             return AddressState::Reached;
         }
-        if votes.missing >= UNREACHED_PROBERS_MIN || before == AddressState::Dead {
+        if votes.missing >= UNREACHED_PROBERS_MIN || matches!(before, AddressState::Dead | AddressState::Isolated) {
             return AddressState::Unreached;
         }
         before
@@ -211,14 +243,23 @@ impl Publisher {
             // A node that has just started does not know its addresses yet.
             if !report.addresses.is_empty() {
                 let known = core::mem::take(&mut node.addresses);
+                let is_other_port = |port: &u16| report.addresses.iter().all(|address| address.port() != *port);
+                node.plain_port = report.plain_port.filter(|port| self.agreed.has_level_5 && is_other_port(port));
                 let usable = report.addresses.iter().filter(|address| is_publishable(address.ip()));
                 for address in usable.take(NODE_ADDRESSES_MAX) {
-                    node.addresses.insert(*address, known.get(address).copied().unwrap_or(AddressState::Unreached));
+                    let state = known.get(address).copied().unwrap_or(AddressState::Unreached);
+                    node.addresses.insert(*address, state);
+                    if let Some(port) = node.plain_port {
+                        // A new port starts with the other port's verdict, so that an upgrade changes no DNS record.
+                        let plain = SocketAddr::new(address.ip(), port);
+                        node.addresses.insert(plain, known.get(&plain).copied().unwrap_or(state));
+                    }
                 }
             }
         }
         if !serves_name {
             node.addresses.clear();
+            node.plain_port = None;
         }
         node
     }
@@ -277,13 +318,15 @@ impl Behavior for Publisher {
             Event::LeadershipChanged { term } => self.lead(turn.now, term, effects),
             Event::StateChanged { agreed } => {
                 self.reports.retain(|node, _| agreed.members.contains_key(node));
+                self.connected.retain(|node, _| agreed.nodes.contains_key(node));
                 self.runs.retain(|name, _| agreed.lists.contains_key(name));
                 self.agreed = agreed;
                 self.run_next(turn.now, effects);
             }
-            Event::Reported { from, report } => {
+            Event::Reported { from, report, peers } => {
                 if self.term.is_some() && self.agreed.members.contains_key(&from) {
                     self.reports.insert(from, (turn.now, report));
+                    self.connected.extend(peers.into_iter().map(|peer| (peer, turn.now)));
                 }
             }
             Event::VoteTimer => {

@@ -26,6 +26,7 @@ pub struct SystemDnsHost {
     has_responder: bool,
     /// The ingress's listen address, but with the port that clients connect to.
     listener: Option<SocketAddr>,
+    plain_port: Option<u16>,
     configured: Vec<IpAddr>,
     advertised: Option<String>,
 }
@@ -41,6 +42,7 @@ impl SystemDnsHost {
             command: config.health.dns_command.clone(),
             has_responder: config.health.dns_listen.is_some(),
             listener: secure.or(http.listen),
+            plain_port: public_plain_port(http.listen, http.listen_tls, http.redirect_port),
             configured,
             advertised: config.relay.advertised.clone(),
         })
@@ -62,6 +64,15 @@ impl SystemDnsHost {
         candidates.extend(own_addresses(listen));
         choose_public(listen, &candidates)
     }
+}
+
+/// Returns the port at which clients reach plain HTTP on the addresses of the TLS listener. That port is unknown if the
+/// node is behind port forwarding, or if plain HTTP listens on another address, such as loopback behind a proxy.
+fn public_plain_port(plain: Option<SocketAddr>, tls: Option<SocketAddr>, redirect_port: Option<u16>) -> Option<u16> {
+    let (plain, tls) = plain.zip(tls)?;
+    let is_forwarded = redirect_port.is_some_and(|port| port != tls.port());
+    let shares_addresses = plain.ip() == tls.ip() || plain.ip().is_unspecified();
+    (shares_addresses && !is_forwarded).then_some(plain.port())
 }
 
 fn parse_addresses(text: &str) -> Result<Vec<IpAddr>, Failure> {
@@ -109,6 +120,10 @@ impl DnsHost for SystemDnsHost {
         self.has_responder
     }
 
+    fn plain_port(&self) -> Option<u16> {
+        self.plain_port
+    }
+
     fn find_addresses(&self) -> DnsFuture<BTreeSet<SocketAddr>> {
         let host = self.clone();
         Box::pin(async move {
@@ -136,6 +151,20 @@ impl DnsHost for SystemDnsHost {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn plain_port_is_reported_only_if_clients_connect_to_it_directly() {
+        for (plain, tls, redirect_port, expected) in [
+            ("0.0.0.0:80", "0.0.0.0:443", None, Some(80)),
+            ("[::]:80", "192.0.2.1:443", Some(443), Some(80)),
+            ("0.0.0.0:8080", "0.0.0.0:8443", Some(443), None),
+            ("127.0.0.1:8080", "0.0.0.0:443", None, None),
+            ("0.0.0.0:80", "", None, None),
+        ] {
+            let found = public_plain_port(plain.parse().ok(), tls.parse().ok(), redirect_port);
+            assert_eq!(found, expected, "{plain} {tls}");
+        }
+    }
 
     #[test]
     fn auto_detects_only_public_addresses() {

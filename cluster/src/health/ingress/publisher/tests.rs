@@ -1,7 +1,7 @@
 //! Tests the publisher's verdicts and when it runs the DNS command.
 
 use super::{
-    AddressState::{Dead, Reached, Unreached},
+    AddressState::{Dead, Isolated, Reached, Unreached},
     *,
 };
 
@@ -19,11 +19,17 @@ fn step(publisher: &mut Publisher, second: u64, event: Event) -> Vec<Effect> {
 #[test]
 fn address_state_combines_probe_results_and_its_nodes_reports() {
     // A letter for each node: `+` reaches node 1, `-` misses it, `.` has no opinion, and `x` has not reported.
+    // `c` reaches node 1 and also has a circuit to it.
     for (what, symbols, second, before, expected) in [
         ("a dead host", "x--", 15, Reached, Dead),
         ("probers are still unsure", "x..", 15, Reached, Dead),
         ("one of two hosts", "x-", 15, Reached, Dead),
-        ("a host that has only lost the leader", "x+-", 15, Reached, Reached),
+        ("a host that has only lost the leader", "xc-", 15, Reached, Reached),
+        ("a host that has also lost its peers", "x++", 15, Reached, Isolated),
+        ("a new leader isolates no node", "x++", 5, Reached, Reached),
+        ("a new leader restores no isolated node", "x++", 5, Isolated, Isolated),
+        ("an isolated host regains a peer", "xc+", 15, Isolated, Reached),
+        ("an isolated host reports again", ".++", 15, Isolated, Reached),
         ("one prober cannot keep a dead host", "x+---", 15, Reached, Dead),
         ("a closed port", ".--", 15, Reached, Unreached),
         ("one prober cannot remove a host", ".-.", 15, Reached, Reached),
@@ -33,7 +39,7 @@ fn address_state_combines_probe_results_and_its_nodes_reports() {
         ("a booted host that responds", ".+.", 15, Unreached, Reached),
         ("the last host", ".xx", 15, Dead, Reached),
     ] {
-        let mut agreed = Agreed::default();
+        let mut agreed = Agreed { has_level_5: true, ..Agreed::default() };
         for number in 1..=symbols.len() as u8 {
             let addresses = [(address(number), before)].into();
             agreed.nodes.insert(NodeId(number.into()), DnsNode { addresses, ..DnsNode::default() });
@@ -45,15 +51,32 @@ fn address_state_combines_probe_results_and_its_nodes_reports() {
         for (number, symbol) in (1..).zip(symbols.chars()).filter(|(_, symbol)| *symbol != 'x') {
             let mut report = IngressReport::default();
             if symbol != '.' {
-                report.reaches.insert(address(1), symbol == '+');
+                report.reaches.insert(address(1), symbol != '-');
             }
-            step(&mut publisher, second, Event::Reported { from: NodeId(number), report });
+            let peers = if symbol == 'c' { [NodeId(1)].into() } else { BTreeSet::new() };
+            step(&mut publisher, second, Event::Reported { from: NodeId(number), report, peers });
         }
         let found = match step(&mut publisher, second, Event::VoteTimer).pop() {
             Some(Effect::Propose { nodes }) => nodes[&NodeId(1)].addresses[&address(1)],
             _ => before,
         };
         assert_eq!(found, expected, "{what}");
+    }
+}
+
+#[test]
+fn plain_port_is_recorded_from_level_5_and_starts_with_the_verdict_on_the_tls_port() {
+    let plain = SocketAddr::new(address(1).ip(), 80);
+    for (has_level_5, expected) in [(false, None), (true, Some(Reached))] {
+        let node = DnsNode { addresses: [(address(1), Reached)].into(), ..DnsNode::default() };
+        let nodes = [(NodeId(1), node)].into();
+        let agreed = Agreed { nodes, members: [(NodeId(1), true)].into(), has_level_5, ..Agreed::default() };
+        let mut publisher = Publisher::new(false);
+        step(&mut publisher, 0, Event::StateChanged { agreed });
+        step(&mut publisher, 0, Event::LeadershipChanged { term: Some(1) });
+        let report = IngressReport { addresses: [address(1)].into(), plain_port: Some(80), ..IngressReport::default() };
+        step(&mut publisher, 1, Event::Reported { from: NodeId(1), report, peers: BTreeSet::new() });
+        assert_eq!(publisher.node_record(NodeId(1), true).addresses.get(&plain).copied(), expected);
     }
 }
 
