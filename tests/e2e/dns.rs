@@ -350,3 +350,24 @@ fn node_serves_its_zone() {
     let text = String::from_utf8_lossy(&output.stderr);
     assert!(!output.status.success() && text.contains("HEALTH_DNS_INCOMPLETE"), "{text}");
 }
+
+#[test]
+fn responder_that_cannot_listen_is_reported_to_the_cluster_and_retries() {
+    let mut hosts = hosts::Hosts::new(2);
+    let address = ports::free_address();
+    let busy = std::net::UdpSocket::bind(address).unwrap();
+    hosts.configure(1, &format!("[health]\ndns_listen = \"{address}\"\ndns_zone = \"fleet.example\"\n"));
+    hosts.init_cluster();
+    hosts.join_as(1, "web-1", "node");
+    let is_reported = |status: &serde_json::Value| {
+        let problems = status["problems"].to_string();
+        problems.contains("web-1 does not answer DNS queries") && problems.contains("in use")
+    };
+    hosts.until(0, "status", is_reported);
+    hosts.until(1, "status", is_reported);
+
+    drop(busy);
+    eventually("the node listens for DNS", || std::net::TcpStream::connect(address).is_ok());
+    hosts.until(0, "status", |status| !is_reported(status));
+    hosts.until(1, "status", |status| !is_reported(status) && status["process"]["warnings"][0].is_null());
+}

@@ -58,7 +58,7 @@ fn a_control_node_has_one_public_port_which_its_supervisor_holds() {
     let _busy = UdpSocket::bind(dns).unwrap();
     hosts.configure(0, &format!("{NO_CONSOLE}[health]\ndns_listen = \"{dns}\"\ndns_zone = \"fleet.example\"\n"));
     let reloaded = hosts.cli(0, "node reload");
-    assert!(reloaded.json["warnings"].to_string().contains(&format!("{dns} is in use")), "{}", reloaded.text);
+    assert!(reloaded.json["warnings"].to_string().contains(&format!("{dns}: Address ")), "{}", reloaded.text);
     reloaded.done();
     hosts.until(0, "status", |status| status["process"]["warnings"][0].is_string());
     assert_eq!(public(hosts.worker(0)), before);

@@ -31,7 +31,7 @@ use postroad_core::collect::Collect;
 use postroad_host::{
     config,
     output::errors::Failure,
-    system::{clock::BootClock, entropy::SystemEntropy},
+    system::{clock::BootClock, entropy::SystemEntropy, handover::worker},
 };
 use postroad_runtime::{
     locks::lock,
@@ -47,6 +47,9 @@ use self::{
 
 /// How often a standalone DNS server polls its routes. It is a fraction of the TTL.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
+
+/// The delay before retrying after the listen address was unavailable.
+const RETRY_PAUSE: Duration = Duration::from_secs(2);
 
 /// Every route with its servers, as far as the node knows.
 pub type Routes = Vec<(Name, Vec<RouteServer>)>;
@@ -96,14 +99,67 @@ pub fn check(config: &config::Health) -> Result<Option<(SocketAddr, Zone)>, Fail
 /// See [`check`].
 pub async fn serve(config: &config::Health, health: &Arc<Health>) -> Result<Option<DnsServer>, Failure> {
     let Some((listen, zone)) = check(config)? else { return Ok(None) };
+    let opened = open(listen, zone, health).await;
+    Ok(opened.inspect_err(|reason| tracing::warn!("not serving DNS: {reason}")).ok())
+}
+
+/// Makes one attempt to start a node's DNS server, and records the result for `status`.
+async fn open(listen: SocketAddr, zone: Zone, health: &Arc<Health>) -> Result<DnsServer, String> {
     match DnsServer::for_node(listen, zone, Arc::clone(health)).await {
         Ok(server) => {
-            tracing::info!(address = %server.address, zone = config.dns_zone, "serving DNS for routes");
-            Ok(Some(server))
+            tracing::info!(address = %server.address, "serving DNS for routes");
+            health.set_responder_failure(None);
+            Ok(server)
         }
         Err(error) => {
-            tracing::warn!(%listen, %error, "not serving DNS: health.dns_listen is in use, or permission was denied");
-            Ok(None)
+            let reason = format!("cannot listen on health.dns_listen {listen}: {error}");
+            health.set_responder_failure(Some(reason.clone()));
+            Err(reason)
+        }
+    }
+}
+
+/// A node's DNS port, which may not be open yet. It closes when it is dropped.
+#[doc(hidden)]
+#[derive(Debug)]
+pub enum DnsPort {
+    Open(DnsServer),
+    /// The task retries, and then holds the server.
+    Opening(JoinHandle<()>),
+}
+
+impl DnsPort {
+    /// Like [`serve`], but keeps retrying in the background if the address is unavailable.
+    ///
+    /// # Errors
+    /// See [`check`].
+    pub async fn start(config: &config::Health, health: &Arc<Health>) -> Result<Option<Self>, Failure> {
+        let Some((listen, zone)) = check(config)? else { return Ok(None) };
+        let warning = match open(listen, zone.clone(), health).await {
+            Ok(server) => return Ok(Some(Self::Open(server))),
+            Err(reason) => format!("DNS is not served yet: {reason}"),
+        };
+        tracing::warn!("{warning}");
+        // `node reload` shows the worker's warnings.
+        worker::warn(warning.clone());
+        let health = Arc::clone(health);
+        Ok(Some(Self::Opening(tokio::spawn(async move {
+            let _server = loop {
+                sleep(RETRY_PAUSE).await;
+                if let Ok(server) = open(listen, zone.clone(), &health).await {
+                    break server;
+                }
+            };
+            worker::withdraw_warning(&warning);
+            std::future::pending::<()>().await;
+        }))))
+    }
+}
+
+impl Drop for DnsPort {
+    fn drop(&mut self) {
+        if let Self::Opening(task) = self {
+            task.abort();
         }
     }
 }
