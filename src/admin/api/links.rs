@@ -2,15 +2,21 @@
 
 mod behind;
 
-use std::{collections::BTreeMap, time::Duration};
+use std::{
+    collections::BTreeMap,
+    net::{IpAddr, SocketAddr},
+    time::Duration,
+};
 
 use postroad_actors::relays::flow::link_test::{self, LinkTestError};
 use postroad_api::{endpoint, pick};
 use postroad_cluster::{
-    address::localhost_port,
+    address::{listen_address, localhost_port},
     command::{Action, LinkChange, LinkSpec, Outcome},
+    health::ingress::{is_private, is_publishable},
     id::{LinkId, Name, NodeId},
     limits::SPREAD_DEFAULT,
+    refusal::{Refusal, code},
     state::{ClusterState, LinkRecord},
 };
 use postroad_core::level::Level;
@@ -147,6 +153,7 @@ impl ApiState {
             target_address: wanted.address,
             spread: wanted.spread.unwrap_or(SPREAD_DEFAULT),
         };
+        warnings.extend(check_loop(&link.consumers, &link.target_address, |node| advertised_ip(&state, node))?);
         warnings.extend(self.nodes_behind(&state, &[&link]).await);
         match self.propose(Action::LinkAdd { name: name.clone(), link }).await? {
             Outcome::LinkAdded { link, generation } => {
@@ -185,6 +192,8 @@ impl ApiState {
             change.remove.insert(node);
         }
         let changed_spec = change.applied_to(&record.spec);
+        let own_ip = |node| advertised_ip(&state, node);
+        warnings.extend(check_loop(&changed_spec.consumers, &changed_spec.target_address, own_ip)?);
         warnings.extend(self.nodes_behind(&state, &[&record.spec, &changed_spec]).await);
         let spread_before = record.spec.spread;
         let previous = Some(to_api_link(&state, link, record));
@@ -202,6 +211,7 @@ impl ApiState {
         let name = call.parameter.as_str();
         let (state, _) = self.state().await?;
         let (link, record) = link_of(&state, name)?;
+        let may_loop = check_loop(&record.spec.consumers, &wanted.address, |node| advertised_ip(&state, node))?;
         let before = record.spec.target_address.clone();
         let changed = before != wanted.address;
         let behind = self.nodes_behind(&state, &[&record.spec]).await;
@@ -209,7 +219,7 @@ impl ApiState {
 
         let (state, warnings) = self.state().await?;
         let result = types::LinkRetargetResult { link: changed_link(&state, link, name)?, before, changed };
-        Ok(endpoint::LINK_RETARGET.answer(&result).warn(warnings).warn(behind))
+        Ok(endpoint::LINK_RETARGET.answer(&result).warn(warnings).warn(behind).warn(may_loop))
     }
 
     async fn link_remove(&self, call: &ApiRequest) -> ApiResult {
@@ -248,6 +258,36 @@ fn resolve_consumers(
         warnings.push(warning.to_owned());
     }
     Ok((consumers, warnings))
+}
+
+/// Detects a target that is one of the link's own listeners, where each connection would open the next one.
+///
+/// The target is rejected if other nodes reach the consumer at that IP address, which `own_ip` returns. Any other public
+/// address gets a warning, because it may be an anycast address or a local alias. A private address, such as that of a
+/// Docker bridge, commonly exists on both hosts.
+fn check_loop(
+    consumers: &BTreeMap<NodeId, String>,
+    target: &str,
+    own_ip: impl Fn(NodeId) -> Option<IpAddr>,
+) -> Result<Option<String>, Failure> {
+    let Ok(target) = target.parse::<SocketAddr>() else { return Ok(None) };
+    let is_public = is_publishable(target.ip()) && !is_private(target.ip());
+    let listening = consumers.iter().filter(|(_, listen)| listen_address(listen).ok() == Some(target));
+    let listening: Vec<NodeId> = listening.map(|(node, _)| *node).collect();
+    if !is_public || listening.is_empty() {
+        return Ok(None);
+    }
+    let cause = format!("the link itself listens on the target address {target}");
+    let hint = "Set --to to the address of the service";
+    if listening.into_iter().any(|node| own_ip(node) == Some(target.ip())) {
+        return Err(Refusal::new(code::LINK_INVALID, format!("{cause}, so its connections would loop"), hint).into());
+    }
+    Ok(Some(format!("{cause}, so its connections loop unless that address leads elsewhere from the target node")))
+}
+
+fn advertised_ip(state: &ClusterState, node: NodeId) -> Option<IpAddr> {
+    let advertised: SocketAddr = state.nodes.get(&node)?.advertised.as_deref()?.parse().ok()?;
+    Some(advertised.ip())
 }
 
 /// Chooses the action of the lowest format level that can express the change, so that a cluster at that level accepts
@@ -328,4 +368,29 @@ impl ApiState {
 
 fn unknown_link<'a>(name: &str, names: impl IntoIterator<Item = &'a str>) -> Failure {
     unknown("LINK_UNKNOWN", "link", name, names, "List the links: postroad link list")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn target_that_is_a_public_listener_of_the_same_link_is_rejected_or_warned_about() {
+        for (listen, target, expected) in [
+            ("203.0.113.14:7100", "203.0.113.14:7100", "rejected"),
+            ("203.0.113.99:7100", "203.0.113.99:7100", "warning"),
+            ("203.0.113.14:7100", "203.0.113.14:7101", "accepted"),
+            ("172.17.0.1:5432", "172.17.0.1:5432", "accepted"),
+            ("localhost:5432", "127.0.0.1:5432", "accepted"),
+            ("0.0.0.0:5432", "0.0.0.0:5432", "accepted"),
+        ] {
+            let consumers = [(NodeId(1), listen.to_owned())].into();
+            let found = match check_loop(&consumers, target, |_| Some([203, 0, 113, 14].into())) {
+                Ok(None) => "accepted",
+                Ok(Some(_)) => "warning",
+                Err(_) => "rejected",
+            };
+            assert_eq!(found, expected, "{listen} to {target}");
+        }
+    }
 }
