@@ -8,6 +8,7 @@ use postroad_test_support::{
     hosts::Hosts,
     ports::free_address,
     wait::eventually,
+    workloads,
 };
 use rustix::process::Signal;
 use serde_json::Value;
@@ -30,6 +31,15 @@ fn listen_problems(status: &Value) -> Vec<&str> {
         .filter(|problem| problem["code"] == "LINK_LISTEN_FAILED")
         .filter_map(|problem| problem["subject"].as_str())
         .collect()
+}
+
+/// Waits until a host reports a problem with this code, and returns a text field of that problem.
+fn until_problem(hosts: &Hosts, host: usize, code: &str, field: &str) -> String {
+    let find = |status: &Value| {
+        let mut problems = status["problems"].as_array().into_iter().flatten();
+        problems.find(|problem| problem["code"] == code)?[field].as_str().map(str::to_owned)
+    };
+    find(&hosts.until(host, "status", |status| find(status).is_some())).unwrap()
 }
 
 /// Repeats a command until it prints this warning.
@@ -149,4 +159,34 @@ fn link_is_updated_in_place_and_failing_target_is_reported_everywhere() {
     assert_eq!(hosts.cli(AMS, "link set db --to web-2").done()["link"]["to"]["address"], closed.to_string());
     hosts.cli(AMS, "node remove db-1 --yes").done();
     open(first);
+}
+
+#[test]
+fn hint_for_a_disallowed_target_points_to_the_allow_list() {
+    let mut hosts = Hosts::new(2);
+    hosts.configure(WEB, "[link]\nallowed_targets = \"none\"\n");
+    hosts.init_cluster();
+    hosts.join_as(WEB, NAMES[WEB], "node");
+    let target = echo::serve(TcpListener::bind("127.0.0.1:0").unwrap());
+    let listen = free_address();
+    hosts.cli(AMS, &format!("link add db --from ams-1={listen} --to web-1={target}")).done();
+    eventually("the rejected target is reported", || {
+        assert!(!TcpStream::connect(listen).is_ok_and(|tcp| echo::works(&tcp)));
+        target_problem(&hosts.cli(AMS, "status").json["data"]).is_some()
+    });
+    let hint = until_problem(&hosts, AMS, "LINK_TARGET_UNREACHABLE", "hint");
+    assert!(hint.contains("add it to link.allowed_targets on web-1"), "{hint}");
+}
+
+#[test]
+fn workload_that_cannot_listen_is_not_called_a_link() {
+    let hosts = workloads::cluster("#!/bin/sh\nexec sleep 600\n");
+    let taken = TcpListener::bind(free_address()).unwrap();
+    let address = taken.local_addr().unwrap();
+    let program = hosts.path("api");
+    let port = free_address().port();
+    let add = format!("workload add api --run {} --port {port} --on ams-1 --from ams-1={address}", program.display());
+    hosts.cli(AMS, &format!("{add} --detach")).done();
+    let message = until_problem(&hosts, AMS, "LINK_LISTEN_FAILED", "message");
+    assert!(message.starts_with("workload api cannot listen"), "{message}");
 }

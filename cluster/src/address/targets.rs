@@ -10,6 +10,10 @@ use ipnet::IpNet;
 
 use crate::limits::ALLOWED_TARGETS_MAX;
 
+/// The reason for a rejected target. Reports carry it only as text, so it never changes.
+#[doc(hidden)]
+pub const NOT_ALLOWED: &str = "link.allowed_targets in the target node's configuration does not allow";
+
 /// Networks with their ports. The default allows every target.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct AllowedTargets(Option<Vec<(IpNet, RangeInclusive<u16>)>>);
@@ -33,9 +37,7 @@ impl AllowedTargets {
         let first = addresses.first().copied();
         addresses.retain(|address| self.allows(*address));
         match first {
-            Some(first) if addresses.is_empty() => {
-                Err(format!("link.allowed_targets in the target node's configuration does not allow {first}"))
-            }
+            Some(first) if addresses.is_empty() => Err(format!("{NOT_ALLOWED} {first}")),
             _ => Ok(addresses),
         }
     }

@@ -10,8 +10,8 @@ use crate::{
 
 const KIND: Kind = immediate(Severity::Degraded, "LINK_LISTEN_FAILED");
 
-const HTTP_HINT: &str = "If the port is in use, the node retries automatically. Otherwise, fix [http] in the node's \
-    postroad.toml and reload: postroad node reload";
+const HTTP_HINT: &str = "The node keeps retrying an address that is in use or absent. If [http] in its postroad.toml \
+    is wrong or missing, fix it and reload: postroad node reload";
 
 pub(super) fn find(status: &Status, input: &StatusInput<'_>, collector: &mut ProblemCollector<'_>) {
     for link in &status.links {
@@ -21,7 +21,8 @@ pub(super) fn find(status: &Status, input: &StatusInput<'_>, collector: &mut Pro
             add_to_fleet(collector, input, input.me, &link.name, listen, reason);
             continue;
         }
-        let message = format!("link {} cannot listen on {listen}: {reason}", link.name);
+        let what = if link.id.leads_to_replica() { "workload" } else { "link" };
+        let message = format!("{what} {} cannot listen on {listen}: {reason}", link.name);
         let hint =
             if listen_address(listen).is_ok() { "Free the address. The node retries automatically" } else { HTTP_HINT };
         collector.add_own(KIND, format!("link {}", link.name), message, hint);

@@ -2,7 +2,9 @@
 
 use std::time::Duration;
 
-use postroad_cluster::{limits::REASON_BYTES_MAX, printable::cleaned, relays::target_health::TargetFailure};
+use postroad_cluster::{
+    address::targets::NOT_ALLOWED, limits::REASON_BYTES_MAX, printable::cleaned, relays::target_health::TargetFailure,
+};
 
 use crate::{
     component::StatusInput,
@@ -19,10 +21,12 @@ pub(super) fn find(status: &Status, input: &StatusInput<'_>, collector: &mut Pro
         // Sanitize the reason, because it may come from another node.
         let reason = cleaned(&failure.reason, REASON_BYTES_MAX);
         let message = format!("{which} on link {link} could not reach the target {address} from {node}: {reason}");
-        let hint = format!(
-            "Check that the target is running and reachable from {node}. If its address is wrong: postroad link \
-             retarget {link} --to HOST:PORT"
-        );
+        let advice = if failure.reason.contains(NOT_ALLOWED) {
+            format!("If the target is intended, add it to link.allowed_targets on {node} and reload that node")
+        } else {
+            format!("Check that the target is running and reachable from {node}")
+        };
+        let hint = format!("{advice}. If its address is wrong: postroad link retarget {link} --to HOST:PORT");
         let began = input.now.before(Duration::from_secs(failure.seconds.min(input.now.0 / 1_000)));
         let kind = immediate(Severity::Failing, "LINK_TARGET_UNREACHABLE").since(began);
         let subject = format!("link {link}");
