@@ -146,9 +146,12 @@ impl Tapped {
 
     /// Returns how many of the bytes are passed on.
     fn tamper(&mut self, bytes: &mut [u8]) -> usize {
+        if self.applied_tampering.is_some() {
+            return bytes.len();
+        }
         let mut state = lock(&self.tap.0);
         let tampering = Host::of(self.relay.ip()).and_then(|host| state.tampering.get(&host).copied());
-        let Some(tampering) = tampering.filter(|_| self.applied_tampering.is_none()) else { return bytes.len() };
+        let Some(tampering) = tampering else { return bytes.len() };
         let before = std::mem::replace(&mut state.last, bytes.to_vec());
         if before.is_empty() || state.rng.random_bool(0.5) {
             return bytes.len();

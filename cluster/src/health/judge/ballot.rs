@@ -112,7 +112,8 @@ impl Judge {
         let index_of = |node: &NodeId| numbers.nodes.binary_search(node).ok();
         // A service that is known to be down gives no information about the network path to its host.
         let host = |(name, record): &(&Name, &ServerRecord)| {
-            index_of(&record.spec.node?).filter(|_| self.is_healthy(name, record) != Some(false))
+            let index = index_of(&record.spec.node?)?;
+            if self.is_healthy(name, record) == Some(false) { None } else { Some(index) }
         };
         let host_of: Vec<Option<usize>> = numbers.servers.iter().map(host).collect();
         let ballot = |(number, node): (usize, &NodeId)| {

@@ -178,7 +178,10 @@ impl Batcher {
                 send(socket, shared, destination, meta.ecn, stride, piece);
                 continue;
             }
-            let index = index.filter(|_| fits).unwrap_or_else(|| self.begin(socket, shared, destination, meta, stride));
+            let index = match index {
+                Some(index) if fits => index,
+                _ => self.begin(socket, shared, destination, meta, stride),
+            };
             let assembly = &mut self.open[index];
             assembly.data.extend_from_slice(piece);
             if !piece.len().is_multiple_of(assembly.stride) {
