@@ -301,6 +301,9 @@ fn missing_replica_hint(workload: &WorkloadStatus) -> String {
             some(missing)
         );
     }
+    if let Some(hint) = workload.unexecutable_program_hint() {
+        return hint;
+    }
     let has_failed = |candidate: &CandidateStatus| {
         candidate.failure.is_some()
             && candidate.obstacle.is_none()

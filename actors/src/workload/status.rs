@@ -114,7 +114,7 @@ impl View<'_> {
             would_step_in: Vec::new(),
             needs_control: None,
             candidates: self.candidates(record).into_iter().map(|node| self.candidate(name, record, node)).collect(),
-            voters: record.lease.voters.iter().map(|voter| self.voter(name, *voter)).collect(),
+            voters: record.lease.voters.iter().map(|voter| self.voter(name, record, *voter)).collect(),
             need: self.planner.ledger.need(name),
             no_room_without: Vec::new(),
             closed: self.closed(name, record),
@@ -175,6 +175,12 @@ impl View<'_> {
             let obstacle = self.planner.drain_obstacle(name, &|node| self.input.name(node))?;
             Some(format!("its data is still on a drained node: {obstacle}"))
         });
+        if status.state == WorkloadState::Down
+            && let Some(node) = status.blocking_drain()
+        {
+            let advice = format!(". To end the drain: postroad node resume {node}");
+            status.reason = status.reason.map(|reason| reason + &advice);
+        }
         if status.reason.is_none() && record.is_wanted() && record.unconfirmed().is_some() {
             status.reason = Some(describe_unconfirmed_lease(&status));
         }
@@ -381,13 +387,31 @@ impl View<'_> {
         }
     }
 
-    fn voter(&self, name: &Name, voter: VoterId) -> VoterStatus {
+    /// Describes a removed voter, and names a drained relay that could take over its vote.
+    fn describe_removed_voter(&self, record: &WorkloadRecord) -> String {
+        let is_spare =
+            |relay: NodeId| !record.lease.voters.contains(&VoterId::of(relay)) && !self.input.awaits_host(relay);
+        let mut nodes = self.input.agreed.iter().flat_map(|state| &state.nodes);
+        match nodes.find(|(relay, node)| node.drain.is_some() && is_spare(**relay)) {
+            Some((_, node)) => {
+                format!(
+                    "it was removed. To let the drained relay {0} vote instead: postroad relay resume {0}",
+                    node.name
+                )
+            }
+            None => "it was removed".to_owned(),
+        }
+    }
+
+    fn voter(&self, name: &Name, record: &WorkloadRecord, voter: VoterId) -> VoterStatus {
         let vote = self.input.reports.get(&voter.relay()).map(|report| report.workloads.votes.get(name));
         let obstacle = match vote {
-            None if !self.planner.agreed.nodes.contains_key(&voter.relay()) => Some("it was removed"),
-            None => Some(self.why_unreported()),
-            Some(_) if !self.can_write(voter.relay()) => Some(UNWRITABLE),
-            Some(None) => Some("it has not received the workload yet"),
+            None if !self.planner.agreed.nodes.contains_key(&voter.relay()) => {
+                Some(self.describe_removed_voter(record))
+            }
+            None => Some(self.why_unreported().to_owned()),
+            Some(_) if !self.can_write(voter.relay()) => Some(UNWRITABLE.to_owned()),
+            Some(None) => Some("it has not received the workload yet".to_owned()),
             Some(Some(_)) => None,
         };
         let held = |vote: &&VoteReport| !vote.left.is_zero();
@@ -396,7 +420,7 @@ impl View<'_> {
             relay: self.input.name(voter.relay()),
             supports: holder.map(|holder| self.input.name(holder)),
             left_ms: vote.flatten().map_or(0, |vote| vote.left.as_millis() as u64),
-            obstacle: obstacle.map(str::to_owned),
+            obstacle,
         }
     }
 }

@@ -37,7 +37,9 @@ pub(super) fn next_step(name: &Name, status: &WorkloadStatus) -> Option<String> 
             ))
         }
         WorkloadState::Degraded | WorkloadState::Down => {
-            Some(format!("The cluster keeps trying. Check the logs: postroad workload logs {name}"))
+            let hint = status.unexecutable_program_hint();
+            let hint = hint.unwrap_or_else(|| format!("Check the logs: postroad workload logs {name}"));
+            Some(format!("The cluster keeps trying. {hint}"))
         }
         _ => None,
     }

@@ -6,7 +6,7 @@ use postroad_cluster::{
     workload::record::WorkloadRecord,
 };
 
-use super::View;
+use super::{View, containers::quoted};
 
 impl View<'_> {
     /// Why a node without a replica could not take over, even though it is online.
@@ -14,7 +14,18 @@ impl View<'_> {
         if self.report(name, node).is_some_and(|report| report.running.is_some()) {
             return None;
         }
-        self.missed_voters(record, node).or_else(|| self.taken_port(name, record, node))
+        self.missed_voters(record, node)
+            .or_else(|| self.taken_port(name, record, node))
+            .or_else(|| self.start_obstacle(name, record, node))
+    }
+
+    /// Reports a node that is missing something that the process needs, while a replica runs elsewhere. A node that is
+    /// due to start the workload reports the result of that attempt instead, which is more recent than its last check.
+    fn start_obstacle(&self, name: &Name, record: &WorkloadRecord, node: NodeId) -> Option<String> {
+        let obstacle = self.input.reports.get(&node)?.workloads.start_obstacles.get(name)?;
+        let is_running_on = |other: NodeId| self.report(name, other).is_some_and(|report| report.running.is_some());
+        let is_spare = !record.placements.contains_key(&node) && record.targets().any(is_running_on);
+        is_spare.then(|| format!("it could not start the workload: {}", quoted(obstacle)))
     }
 
     /// Reports a node that cannot win the lease because it cannot reach a quorum of the voters. Returns `None` if too

@@ -1,5 +1,7 @@
 //! Builds the status of a workload's running replicas: which revision each runs, and whether it is healthy.
 
+use std::time::Duration;
+
 use postroad_api::status::workload::ABOUT_TO_STOP;
 use postroad_api::status::workload::ReplicaStatus;
 use postroad_cluster::{
@@ -9,11 +11,19 @@ use postroad_cluster::{
         limits::{END_BYTES_MAX, SERVICES_MAX},
         record::WorkloadRecord,
         report::{OverlapStage, ReplicaCondition, ServiceReport},
+        restart::STEADY_AFTER,
         view::RunningReport,
     },
 };
 
 use super::View;
+
+/// How long a replica without a check must run before it counts, if its predecessors failed. A program that cannot run
+/// has exited by then, and its node has reported that.
+const STAYS_UP_AFTER: Duration = Duration::from_secs(3);
+
+/// The number of failures from which a program is assumed to be in a crash loop. A single crash does not show that.
+const CRASH_LOOP_FAILURES: u32 = 2;
 
 impl View<'_> {
     pub(super) fn replicas(&self, name: &Name, record: &WorkloadRecord) -> Vec<ReplicaStatus> {
@@ -21,6 +31,29 @@ impl View<'_> {
             return self.leased(name, record).into_iter().collect();
         }
         record.placements.keys().filter_map(|node| self.placed(name, record, *node)).collect()
+    }
+
+    /// Keeps a start attempt in a crash loop from counting as a running replica. Without a check, a replica is healthy
+    /// as soon as its node tries to start it.
+    fn show_crash_loop(&self, name: &Name, record: &WorkloadRecord, node: NodeId, replica: &mut ReplicaStatus) {
+        let Some(condition) = self.condition(name, node) else { return };
+        let Some(failure) = &condition.failure else { return };
+        // The failures of an earlier version say nothing about a corrected program.
+        if condition.running.as_ref().is_some_and(|health| health.version != failure.version) {
+            return;
+        }
+        let template = record.template_on(node);
+        let has_command = template.check.as_ref().is_some_and(|check| check.command.is_some());
+        let has_check = has_command || template.port.is_some() || template.health_check().is_some();
+        if has_check || replica.obstacle.is_some() || failure.count < CRASH_LOOP_FAILURES {
+            return;
+        }
+        let follows_failure = replica.since.since(failure.at) <= template.restart.wait(failure.count) + STEADY_AFTER;
+        // The start time comes from the node's clock. If that is far ahead, the replica must not seem new for hours.
+        let age = self.input.now.since(replica.since).max(replica.since.since(self.input.now));
+        if follows_failure && age < STAYS_UP_AFTER {
+            replica.obstacle = Some("it has just been restarted after repeated failures".to_owned());
+        }
     }
 
     /// The replica with the highest epoch, because any older replica is about to stop. Only the candidates and the
@@ -39,6 +72,7 @@ impl View<'_> {
         } else if is_unready || condition.is_some_and(|condition| !condition.is_healthy()) {
             replica.obstacle = Some(why_unhealthy(record, node, &replica));
         }
+        self.show_crash_loop(name, record, node, &mut replica);
         self.show_overlap(name, record, node, &mut replica);
         Some(replica)
     }
@@ -65,6 +99,7 @@ impl View<'_> {
         };
         replica.is_old = report.serves && !is_leaving && !record.runs_current(node, report.version);
         replica.revision = revision(record, node, report.version);
+        self.show_crash_loop(name, record, node, &mut replica);
         self.show_overlap(name, record, node, &mut replica);
         Some(replica)
     }

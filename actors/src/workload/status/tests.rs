@@ -15,7 +15,7 @@ use postroad_cluster::{
     workload::{
         lease::{Epoch, LeasePolicy, Terms},
         record::{PlacementRecord, WorkloadSpec},
-        report::{ReplicaCondition, ReplicaHealth},
+        report::{ReplicaCondition, ReplicaFailure, ReplicaHealth},
         revision::History,
         timeline::KnownReplica,
         view::{Amount, Capacity, PlacementReport, RunningReport, WorkloadReport},
@@ -205,6 +205,31 @@ fn only_healthy_replicas_count() {
     assert_eq!((unhealthy.state, unhealthy.replicas.len(), unhealthy.serving().count()), (WorkloadState::Down, 1, 0));
     let reason = "on n1 it has not passed its health check, GET /up on port 80: status·500";
     assert_eq!(unhealthy.reason.as_deref(), Some(reason));
+}
+
+#[test]
+fn replica_without_a_check_does_not_count_while_its_start_keeps_failing() {
+    // The status is built at 9 s.
+    for (what, port, failed_version, count, started_ms, expected) in [
+        ("another attempt", None, 1, 2, 8_900, WorkloadState::Down),
+        ("it has stayed up", None, 1, 2, 5_000, WorkloadState::Running),
+        ("a single crash", None, 1, 1, 8_900, WorkloadState::Running),
+        ("an earlier version failed", None, 0, 2, 8_900, WorkloadState::Running),
+        ("it has passed a check", Some(80), 1, 2, 8_900, WorkloadState::Running),
+        ("its node's clock is ahead", None, 1, 2, 60_000, WorkloadState::Running),
+    ] {
+        let mut state = agreed(Wanted::Running);
+        state.workloads.workloads.get_mut(&api()).unwrap().spec.port = port;
+        let since = WallTime(started_ms);
+        let mut holder = report(Some(7), Some("exit status 1"));
+        holder.workloads.replicas.get_mut(&api()).unwrap().running.as_mut().unwrap().since = since;
+        let health = ReplicaHealth { version: Version(1), healthy_since: Some(since), ..ReplicaHealth::default() };
+        let version = Version(failed_version);
+        let failure = ReplicaFailure { version, at: WallTime(4_000), count, ..ReplicaFailure::default() };
+        holder.workloads.conditions.insert(api(), ReplicaCondition { running: Some(health), failure: Some(failure) });
+        let reports = [(NodeId(1), holder), (NodeId(2), report(None, None)), (NodeId(3), report(None, None))];
+        assert_eq!(show(state, reports.into()).state, expected, "{what}");
+    }
 }
 
 #[test]

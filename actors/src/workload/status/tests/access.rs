@@ -49,6 +49,21 @@ fn node_whose_port_is_taken_is_no_spare() {
 }
 
 #[test]
+fn node_that_could_not_start_the_program_is_no_spare() {
+    let obstacles = || BTreeMap::from([(api(), "/srv/api\ndoes not exist".to_owned())]);
+    let status = with_spare(8_000, |_, spare| spare.workloads.start_obstacles = obstacles());
+    let expected = "it could not start the workload: /srv/api·does not exist";
+    assert_eq!(status.candidates[1].obstacle.as_deref(), Some(expected));
+    assert_eq!((outcome_without_holder(&status), status.next), (Outcome::Stops, None));
+
+    let status = with_spare(8_000, |holder, spare| {
+        *holder = report(None, None);
+        spare.workloads.start_obstacles = obstacles();
+    });
+    assert_eq!(status.candidates[1].obstacle, None, "the node is about to try, and then reports the result");
+}
+
+#[test]
 fn node_that_reaches_no_quorum_of_voters_is_no_spare() {
     let status =
         with_spare(8_000, |_, spare| spare.relays = [1, 3].map(|relay| (NodeId(relay), Err(String::new()))).into());

@@ -212,6 +212,23 @@ impl WorkloadStatus {
         Some(format!("it stopped on {} {} s ago: {failure}", candidate.node, now.since(*at).as_secs()))
     }
 
+    /// Returns advice if the latest failure is that the program could not be executed. It has no logs in that case.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn unexecutable_program_hint(&self) -> Option<String> {
+        let failures = self.others().filter_map(|candidate| Some((candidate, candidate.failure.as_ref()?)));
+        let (candidate, (_, failure)) = failures.max_by_key(|(_, (at, _))| *at)?;
+        // Released nodes report this cause only as text, so the prefix is part of the protocol.
+        if self.kind.is_some() || !failure.starts_with("could not run ") {
+            return None;
+        }
+        Some(format!(
+            "Check that the program is installed and executable on {}, or correct its path: postroad workload set {} \
+             --run COMMAND",
+            candidate.node, self.name
+        ))
+    }
+
     /// Explains why a replica is missing.
     fn why_missing(&self, now: WallTime) -> String {
         if let Some(failure) = self.newest_failure(now) {
