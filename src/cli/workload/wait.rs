@@ -7,16 +7,16 @@ use postroad_client::plan::{
     self,
     goal::Goal,
     present,
-    starting::{start_period, starting},
+    starting::{start_period, starting, unstarted_services},
     wait::{Progress, Waited},
 };
-use postroad_cluster::{id::Name, refusal::Kind, workload::limits::STOP_TIMEOUT_SECONDS_MAX};
+use postroad_cluster::{id::Name, printable::printable, refusal::Kind, workload::limits::STOP_TIMEOUT_SECONDS_MAX};
 use postroad_host::output::progress::ProgressOutput;
 
 use super::text;
 use crate::cli::Context;
 
-/// The maximum number of unreachable nodes to list. `status` shows all of them.
+/// The maximum number of unreachable nodes or unstarted services to list.
 const NAMED_MAX: usize = 5;
 
 /// Waits until the workload reaches the goal, and reports its state. `before` is its status before the change.
@@ -58,6 +58,7 @@ pub(super) fn build_result(
     } else if !is_reached {
         output.exit = Some(Kind::TimedOut);
         output.warnings.extend(undelivered_warnings(status));
+        output.warnings.extend(unstarted_warnings(&workload));
         if let Some(written) = last_output(context, &workload) {
             output.human.extend(text::failed_output(&written).iter().flat_map(|line| ["\n", line.as_str()]));
             output.data["output"] = written.into();
@@ -96,6 +97,7 @@ pub(super) fn describe(progress: Progress<'_>) -> String {
             if let Some(period) = start_period(workload) {
                 lines.push(format!("a replica has a start period of {} s to become healthy", period.as_secs()));
             }
+            lines.extend(unstarted_warnings(workload));
             lines.extend(workload.status.iter().flat_map(undelivered_warnings));
             if workload.status.as_ref().is_some_and(|status| !status.unreached.is_empty()) {
                 lines.push("the change is stored, and takes effect on each node when it arrives there".to_owned());
@@ -125,6 +127,12 @@ pub(super) fn kill_warnings(
         )
     });
     warnings.collect()
+}
+
+fn unstarted_warnings(workload: &Workload) -> impl Iterator<Item = String> {
+    unstarted_services(workload).take(NAMED_MAX).map(|(node, service)| {
+        printable(&format!("service {} has not started on {node}: it {}", service.name, service.state)).into_owned()
+    })
 }
 
 pub(super) fn undelivered_warnings(status: &WorkloadStatus) -> impl Iterator<Item = String> {

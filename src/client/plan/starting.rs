@@ -32,8 +32,7 @@ impl StartTime {
     /// Charges `pause` to the allowance for services if a project has one that has not started. Returns whether there
     /// was time left. A replica serves as soon as its main service is healthy, which can be before the others start.
     pub(super) fn spend_on_unstarted_services(&mut self, workload: &Workload, pause: Duration) -> bool {
-        let mut services = wanted_replicas(workload).flat_map(|replica| &replica.services);
-        let is_waiting = self.services_wait < SERVICES_MAX && services.any(ServiceReport::is_unstarted);
+        let is_waiting = self.services_wait < SERVICES_MAX && unstarted_services(workload).next().is_some();
         if is_waiting {
             self.services_wait += pause;
         }
@@ -52,6 +51,15 @@ pub fn start_period(workload: &Workload) -> Option<Duration> {
 /// The replicas that should run but have not passed their health check yet.
 pub fn starting(workload: &Workload) -> impl Iterator<Item = &ReplicaStatus> {
     wanted_replicas(workload).filter(|replica| replica.obstacle.is_some() || replica.next_slot.is_some())
+}
+
+/// The long-running services that have not started, each with the name of its node.
+#[doc(hidden)]
+pub fn unstarted_services(workload: &Workload) -> impl Iterator<Item = (&str, &ServiceReport)> {
+    wanted_replicas(workload).flat_map(|replica| {
+        let unstarted = replica.services.iter().filter(|service| service.is_unstarted());
+        unstarted.map(|service| (replica.node.as_str(), service))
+    })
 }
 
 fn wanted_replicas(workload: &Workload) -> impl Iterator<Item = &ReplicaStatus> {

@@ -13,7 +13,11 @@ use postroad_api::{
 use postroad_cluster::{id::Name, workload::limits::BEFORE_ROLLOUT_TIMEOUT};
 use postroad_core::time::WallTime;
 
-use super::{goal::Goal, present, starting::StartTime};
+use super::{
+    goal::Goal,
+    present,
+    starting::{StartTime, unstarted_services},
+};
 use crate::Client;
 
 /// How long to wait for the next replica to reach its goal, in addition to its start period. A node that is able to
@@ -210,7 +214,7 @@ impl<'a> Wait<'a> {
         let runs_command = awaits_command && status.command_node.is_some();
         let is_preparing = is_preparing || runs_command && spent.preparing < PREPARING_MAX + BEFORE_ROLLOUT_TIMEOUT;
         let awaits_services = is_at_goal && spent.start_time.spend_on_unstarted_services(workload, ASK_EVERY);
-        let is_reached = is_steady && is_at_goal && !awaits_services;
+        let is_reached = is_steady && is_at_goal && unstarted_services(workload).next().is_none();
         if is_reached && status.awaits_spare() && self.spare_responses < SPARE_RESPONSES_MAX {
             self.spare_responses += 1;
             return None;
@@ -298,6 +302,19 @@ mod tests {
         }
     }
 
+    fn project_with_service(service: &serde_json::Value) -> Workload {
+        let replica = json!({
+            "node": "ams-1", "epoch": 1, "since": 0, "is_old": false, "reloaded": 0,
+            "usage": ReplicaUsage::default(), "services": [service],
+        });
+        let status = json!({
+            "name": "shop", "state": "running", "wanted": 1, "failover": "fast", "candidates": [], "voters": [],
+            "available_mode": true, "copies": [replica],
+        });
+        let workload = json!({ "name": "shop", "spec": {}, "made": 0, "changed": 1, "status": status });
+        serde_json::from_value(workload).unwrap()
+    }
+
     #[test]
     fn waits_until_all_long_running_services_have_started() {
         for (service, expected) in [
@@ -308,19 +325,17 @@ mod tests {
             (json!({ "state": "is waiting for db", "is_one_off": true }), Some(true)),
             (json!({ "state": "was stopped by hand", "has_trouble": true }), Some(true)),
         ] {
-            let replica = json!({
-                "node": "ams-1", "epoch": 1, "since": 0, "is_old": false, "reloaded": 0,
-                "usage": ReplicaUsage::default(), "services": [service],
-            });
-            let status = json!({
-                "name": "shop", "state": "running", "wanted": 1, "failover": "fast", "candidates": [], "voters": [],
-                "available_mode": true, "copies": [replica],
-            });
-            let workload = json!({ "name": "shop", "spec": {}, "made": 0, "changed": 1, "status": status });
-            let workload: Workload = serde_json::from_value(workload).unwrap();
+            let workload = project_with_service(&service);
             let mut wait = Wait::new(None, Goal::Placed(&[]));
             // This is ten times `WAIT_MAX`, which must not limit the wait for services.
             assert_eq!((0..1_000).find_map(|_| wait.judge(&workload, None, &mut |_| {})), expected, "{service}");
         }
+    }
+
+    #[test]
+    fn goal_is_not_reached_if_a_service_never_starts() {
+        let workload = project_with_service(&json!({ "state": "is waiting for db" }));
+        let mut wait = Wait::new(None, Goal::Running);
+        assert_eq!((0..10_000).find_map(|_| wait.judge(&workload, None, &mut |_| {})), Some(false));
     }
 }
