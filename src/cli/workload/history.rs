@@ -10,7 +10,8 @@ use super::text;
 
 pub(super) fn show(history: &WorkloadHistory, style: Style) -> String {
     let change = |revision: &WorkloadRevision| grid::rollout::describe_revision(history, revision);
-    let mut lines = vec![grid::rollout::revisions(history, "runs", change).list(style)];
+    // Revisions often differ only at the end of a long command, so the table is not truncated.
+    let mut lines = vec![grid::rollout::revisions(history, "runs", change).whole().list(style)];
     // A node of an earlier release sends no timeline, so all its rollouts are listed below.
     let has_timeline = !history.timeline.is_empty();
     if has_timeline {
@@ -33,4 +34,25 @@ pub(super) fn show(history: &WorkloadHistory, style: Style) -> String {
         lines.push(format!("To roll back to revision {target}: postroad workload rollback {}", history.name));
     }
     lines.join("\n")
+}
+
+#[cfg(test)]
+mod tests {
+    use postroad_api::types::WorkloadSpec;
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn difference_at_the_end_of_a_long_command_is_shown() {
+        let revision = |number: u32, last: &str| {
+            let mut spec = WorkloadSpec::default();
+            spec.program.command = vec![format!("/srv/{}", "a".repeat(100)), last.to_owned()];
+            json!({ "number": number, "made": 0, "previous": number - 1, "spec": spec })
+        };
+        let revisions = [revision(1, "--workers=4"), revision(2, "--workers=8")];
+        let history = json!({ "name": "api", "now": 0, "current": 2, "revisions": revisions, "rollouts": [] });
+        let text = show(&serde_json::from_value(history).unwrap(), Style::default());
+        assert!(text.contains("--workers=4") && text.contains("--workers=8"), "{text}");
+    }
 }
