@@ -54,6 +54,10 @@ pub struct Comparison {
     /// level 4, where no service overlaps during an update.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub services: Option<BTreeMap<String, ServiceTraits>>,
+    /// The file names in the `config` mounts of both definitions, by mount source. Empty if those mounts are unchanged.
+    #[doc(hidden)]
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub mounted_files: BTreeMap<String, BTreeSet<String>>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]

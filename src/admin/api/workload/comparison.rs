@@ -3,6 +3,7 @@
 
 use std::{collections::BTreeSet, io::Read as _};
 
+use data_encoding::BASE64;
 use flate2::read::DeflateDecoder;
 use postroad_api::types::{
     comparison::{Comparison, Difference, KeyChange, Origin},
@@ -24,6 +25,14 @@ pub(super) fn compare(stored: &[u8], wanted: &[u8]) -> Comparison {
     comparison.services = old.get("services").map(read_traits);
     if let Some(mut new) = project(wanted) {
         comparison.services = new.get("services").map(read_traits);
+        let archives = [&old, &new].map(|project| project.get("mounted_files").and_then(Value::as_object));
+        if archives[0] != archives[1] {
+            for (digest, archive) in archives.into_iter().flatten().flatten() {
+                if let Some(names) = file_names(archive) {
+                    comparison.mounted_files.insert(digest.clone(), names);
+                }
+            }
+        }
         let origin = take_origin(&mut new);
         let mut indirect = pull_policies(&comparison.origin, &origin);
         comparison.is_same = old == new && indirect.is_empty();
@@ -33,6 +42,24 @@ pub(super) fn compare(stored: &[u8], wanted: &[u8]) -> Comparison {
         comparison.differences = indirect.into_iter().collect();
     }
     comparison
+}
+
+/// Lists the files in the archive of a `config` mount, relative to the mount. A mount of a single file has none.
+fn file_names(archive: &Value) -> Option<BTreeSet<String>> {
+    let bytes = BASE64.decode(archive.as_str()?.as_bytes()).ok()?;
+    let mut archive = tar::Archive::new(bytes.as_slice());
+    let mut names = BTreeSet::new();
+    for entry in archive.entries().ok()? {
+        let entry = entry.ok()?;
+        let path = entry.path_bytes();
+        // The first component is the mount itself.
+        if let Some((_, name)) = String::from_utf8_lossy(&path).split_once('/')
+            && !entry.header().entry_type().is_dir()
+        {
+            names.insert(name.to_owned());
+        }
+    }
+    Some(names)
 }
 
 fn take_origin(project: &mut Map<String, Value>) -> Origin {
