@@ -82,6 +82,7 @@ pub fn status(components: &Components, facts: Option<LeaderFacts>, rows: &[Actor
     parts.problems(&input, &mut collector);
     crate::disks::explain_outages(&disk_failures, &input, &mut collector);
     components.health.report_staleness(&mut collector);
+    components.health.report_responder(&mut collector);
     problems::renewals(&mut collector, &renewals, now);
     problems::snapshot(&mut collector, node);
     problems::clock(&mut collector, node.clock.ahead());

@@ -196,9 +196,20 @@ pub trait ClusterInfo {
     }
 }
 
-/// The nodes that serve each host name, each with whether it is drained.
+/// The nodes that serve each host name.
 #[doc(hidden)]
-pub type IngressNames = BTreeMap<String, BTreeMap<NodeId, bool>>;
+pub type IngressNames = BTreeMap<String, BTreeMap<NodeId, NameIngress>>;
+
+/// How one node serves a host name.
+#[doc(hidden)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct NameIngress {
+    pub is_drained: bool,
+    /// Whether any of the name's addresses on this node is `https://`.
+    pub is_secure: bool,
+    /// Whether any of those addresses leads to a target or replica that may be on another node.
+    pub needs_peers: bool,
+}
 
 /// The host names of `https://` addresses, in lowercase. `*` matches every name.
 pub type SecureHosts = BTreeMap<String, SecureHost>;

@@ -164,13 +164,21 @@ impl ClusterInfo for ClusterState {
 
     fn ingress_names(&self) -> IngressNames {
         let mut names = IngressNames::new();
-        let workloads = self.workloads.workloads.values().map(|record| &record.spec.consumers);
-        let links = self.links.values().map(|record| &record.spec.consumers);
-        for (node, text) in workloads.chain(links).flatten() {
-            let Some(Ok(addresses)) = HttpAddresses::new(text).map(HttpAddresses::parse_each) else { continue };
-            for name in addresses.into_iter().filter_map(|address| address.host) {
-                if name.parse::<IpAddr>().is_err() && self.nodes.contains_key(node) {
-                    names.entry(name).or_default().insert(*node, self.workloads.drained.contains(node));
+        // Each workload and link comes with the only node that can run its backend, if there is such a node.
+        let workloads = self.workloads.workloads.values().map(|record| match record.spec.on[..] {
+            [only] => (&record.spec.consumers, Some(only)),
+            _ => (&record.spec.consumers, record.unleased),
+        });
+        let links = self.links.values().map(|record| (&record.spec.consumers, Some(record.spec.target)));
+        for (consumers, only_backend) in workloads.chain(links) {
+            for (node, text) in consumers.iter().filter(|(node, _)| self.nodes.contains_key(*node)) {
+                let Some(Ok(addresses)) = HttpAddresses::new(text).map(HttpAddresses::parse_each) else { continue };
+                for address in addresses {
+                    let Some(name) = address.host.filter(|name| name.parse::<IpAddr>().is_err()) else { continue };
+                    let ingress = names.entry(name).or_default().entry(*node).or_default();
+                    ingress.is_drained = self.workloads.drained.contains(node);
+                    ingress.is_secure |= address.is_secure;
+                    ingress.needs_peers |= only_backend != Some(*node);
                 }
             }
         }
