@@ -24,7 +24,7 @@ use postroad_cluster::{
             claimant::Cause,
             keeper::{Order, Shortened},
         },
-        record::{Limits, ProgramSpec},
+        record::ProgramSpec,
         settings::ProcessSignal,
     },
 };
@@ -127,8 +127,8 @@ fn spec(start: ReplicaStart, allowed_users: Option<Vec<String>>) -> ReplicaSpec 
 }
 
 /// Describes any guarantee that this host cannot provide for a replica.
-fn gap(replica: &RunningReplica, limits: Limits) -> Option<String> {
-    if replica.limits() != limits {
+fn gap(replica: &RunningReplica) -> Option<String> {
+    if replica.has_unenforced_limits() {
         return Some("some of its limits are not enforced: this host has no cgroup controllers for them".to_owned());
     }
     (replica.containment() != ContainmentKind::Cgroup).then(|| replica.containment().gap().to_owned())
@@ -136,10 +136,7 @@ fn gap(replica: &RunningReplica, limits: Limits) -> Option<String> {
 
 impl SystemReplica {
     /// Spawns a task that forwards orders once the replica is running, and records when it stops.
-    fn follow(
-        starting: impl Future<Output = Result<RunningReplica, StartError>> + Send + 'static,
-        limits: Limits,
-    ) -> Self {
+    fn follow(starting: impl Future<Output = Result<RunningReplica, StartError>> + Send + 'static) -> Self {
         let (orders, mut received) = mpsc::channel(ORDERS_MAX);
         let (seen, state) = watch::channel(ReplicaState::default());
         tokio::spawn(async move {
@@ -149,7 +146,7 @@ impl SystemReplica {
                     let replica = Arc::new(replica);
                     seen.send_modify(|state| {
                         state.running = Some(Arc::clone(&replica));
-                        state.gap = gap(&replica, limits);
+                        state.gap = gap(&replica);
                         state.group = replica.group().map(Arc::new);
                     });
                     loop {
@@ -270,8 +267,7 @@ impl ReplicaRunner for SystemReplicaRunner {
     fn start(&self, start: ReplicaStart) -> Arc<dyn ReplicaHandle> {
         let replicas = self.replicas.clone();
         let spec = spec(start, self.allowed_users.clone());
-        let limits = spec.limits;
-        Arc::new(SystemReplica::follow(async move { replicas.start(&spec).await }, limits))
+        Arc::new(SystemReplica::follow(async move { replicas.start(&spec).await }))
     }
 
     fn find_obstacle(&self, process: ProgramSpec) -> Pending<Option<String>> {
@@ -290,8 +286,7 @@ impl ReplicaRunner for SystemReplicaRunner {
         let mut spec = spec(own, self.allowed_users.clone());
         spec.setup.epoch = Some(epoch);
         Box::pin(async move {
-            let limits = spec.limits;
-            let keeper = Arc::new(SystemReplica::follow(async move { replicas.start(&spec).await }, limits));
+            let keeper = Arc::new(SystemReplica::follow(async move { replicas.start(&spec).await }));
             Ok(OneOff { start: keeper.start_command(request), keeper })
         })
     }
@@ -313,8 +308,7 @@ impl ReplicaRunner for SystemReplicaRunner {
             let found = replicas.find().await.map_err(|error| error.to_string())?;
             let adopt = |replica: RunningReplica| {
                 let ReplicaLabel { policy: workload, epoch } = replica.label().clone();
-                let limits = replica.limits();
-                FoundReplica { workload, epoch, handle: Arc::new(SystemReplica::follow(async { Ok(replica) }, limits)) }
+                FoundReplica { workload, epoch, handle: Arc::new(SystemReplica::follow(async { Ok(replica) })) }
             };
             Ok(found.into_iter().map(adopt).collect())
         })
