@@ -76,7 +76,7 @@ impl RunStatus {
         let all = self.nodes.len();
         let is_interrupted = !self.is_restore && !matches!(self.state, RunState::Running | RunState::Finished);
         let reached = self.nodes.iter().filter(|node| matches!(node.phase, Phase::Done | Phase::Unobserved));
-        let reached = some(reached.filter(|_| is_interrupted).map(|node| node.name.as_str()));
+        let reached = if is_interrupted { some(reached.map(|node| node.name.as_str())) } else { String::new() };
         let after = |lead: &str, names: String| if names.is_empty() { names } else { format!("{lead}{names}") };
         let busy = after(", ", busy);
         let reached = after("; the new release is running on ", reached);

@@ -138,12 +138,7 @@ pub fn worst_first(workloads: &[WorkloadStatus], count: usize) -> Vec<&WorkloadS
 }
 
 /// One line for each workload, for `status` and the overview: whether it runs, where, and at which address.
-#[doc(hidden)]
-pub fn summary(workloads: &[&WorkloadStatus]) -> Grid {
-    summary_with_problems(workloads, &[])
-}
-
-/// Like [`summary`], but the note of a running workload also mentions its open problems.
+/// The note of a running workload mentions its open problems.
 #[doc(hidden)]
 pub fn summary_with_problems(workloads: &[&WorkloadStatus], problems: &[Problem]) -> Grid {
     let has_remarks = workloads.iter().any(|workload| notes_with_problems(workload, problems).is_some());
