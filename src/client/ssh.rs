@@ -46,6 +46,9 @@ const AS_ROOT: &str = "PATH=$PATH:/usr/local/sbin:/usr/local/bin:/usr/sbin:/sbin
                        p=$(command -v \"$1\") || p=$1; shift; \
                        [ \"$(id -u)\" = 0 ] && exec \"$p\" \"$@\"; exec sudo -n -- \"$p\" \"$@\"";
 
+/// Runs its arguments after decoding `\n` and `\\` in them. The `x` keeps the shell from trimming trailing newlines.
+const DECODE_AND_RUN: &str = "for w do shift; w=$(printf %bx \"$w\"); set -- \"$@\" \"${w%x}\"; done; exec \"$@\"";
+
 /// A host to run commands on: `user@host`, an alias of ssh's configuration, `ssh://user@host:port`, or `localhost`.
 #[derive(Clone, Debug)]
 pub struct Target {
@@ -178,7 +181,7 @@ impl Target {
         let options = &self.connection()?.options;
         let mut command = Command::new("ssh");
         command.args(NOT_A_LOGIN).args(options).args(self.destination());
-        command.arg(words.map(quoted).collect::<Vec<_>>().join(" "));
+        command.arg(command_line(&words.collect::<Vec<_>>()));
         Ok(command)
     }
 
@@ -253,6 +256,20 @@ impl Target {
         let options = [("-l", user), ("-p", port), ("--", Some(host))];
         options.into_iter().filter_map(|(flag, value)| Some([flag.to_owned(), value?.to_owned()])).flatten().collect()
     }
+}
+
+/// Builds the line that the login shell runs. It never contains a newline, because that ends a quoted string in csh,
+/// which would then run the rest of a script itself.
+fn command_line(words: &[&str]) -> String {
+    if !words.iter().any(|word| word.contains('\n')) {
+        return words.iter().copied().map(quoted).collect::<Vec<_>>().join(" ");
+    }
+    let mut line = format!("sh -c {} sh", quoted(DECODE_AND_RUN));
+    for word in words {
+        line.push(' ');
+        line.push_str(&quoted(&word.replace('\\', "\\\\").replace('\n', "\\n")));
+    }
+    line
 }
 
 /// Quotes one word for the login shell. That may be fish or csh, which interpret `\` and `!` even inside quotes.
@@ -384,10 +401,21 @@ mod tests {
     }
 
     #[test]
-    fn quoted_words_round_trip_through_a_shell() {
-        for word in ["", "a b", "it's", "$(echo x)", "`echo x`", "a\nb", "~", "*", "a=b", "\\'", "!1", "#", "東京"] {
-            let output = Command::new("sh").args(["-c", &format!("printf '<%s>' {}", quoted(word))]).output().unwrap();
-            assert_eq!(String::from_utf8_lossy(&output.stdout), format!("<{word}>"));
+    fn words_round_trip_through_any_login_shell() {
+        let single_line = ["", "a b", "it's", "$(echo x)", "`echo x`", "~", "*", "a=b", "\\'", "!1", "#", "東京", "-x"];
+        let multi_line = ["a\nb", "\n\n", "a\\\nb\n", "\\n\\c\\0101%s\n", "if [ $a ]; then\n# it's!\nfi\n"];
+        let mut cases = vec![single_line.to_vec()];
+        cases.extend(multi_line.map(|word| [&[word], single_line.as_slice()].concat()));
+        for case in cases {
+            let line = command_line(&[&["printf", "<%s>"], case.as_slice()].concat());
+            assert!(!line.contains('\n'), "{line}");
+            for shell in ["sh", "bash", "zsh", "fish", "tcsh"] {
+                let output = match Command::new(shell).args(["-c", &line]).output() {
+                    Err(error) if error.kind() == io::ErrorKind::NotFound && shell != "sh" => continue,
+                    output => output.unwrap(),
+                };
+                assert_eq!(String::from_utf8_lossy(&output.stdout), format!("<{}>", case.join("><")), "{shell}");
+            }
         }
     }
 }
