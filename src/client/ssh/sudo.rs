@@ -25,10 +25,13 @@ const RAN: &str = "postroad-probe";
 const CHECK: &str = "LC_ALL=C sudo -k -S -p '' -- sh -c :";
 
 /// Runs its arguments as root after sudo reads the password. The inner shell discards stdin up to [`SEPARATOR`], so the
-/// program never sees the password, even if sudo no longer asks for it.
+/// program never sees the password, even if sudo no longer asks for it. The error message starts with `sudo` for
+/// [`has_failed`].
 const WITH_PASSWORD: &str = "PATH=$PATH:/usr/local/sbin:/usr/local/bin:/usr/sbin:/sbin; \
                              p=$(command -v \"$1\") || p=$1; shift; exec sudo -k -S -p '' -- sh -c \
-                             'while read -r line; do [ \"$line\" = postroad-input ] && exec \"$@\"; done; exit 1' \
+                             'while read -r line; do [ \"$line\" = postroad-input ] && exec \"$@\"; done; \
+                             echo \"sudo consumed the input of the command, as old versions of sudo-rs do\" >&2; \
+                             exit 1' \
                              sh \"$p\" \"$@\"";
 
 /// Separates the password from the program's own input.
@@ -268,5 +271,14 @@ mod tests {
             shell.args(["-c", script.as_str()]).args(&launch.words[3..]).stdin(fs::File::open(&input).unwrap());
             assert_eq!(String::from_utf8_lossy(&shell.output().unwrap().stdout), "first\nsecond");
         }
+    }
+
+    #[test]
+    fn sudo_that_consumes_all_input_is_reported() {
+        let launch = Launch::with_password(&["true"], b"secret");
+        let script = format!("sudo() {{ shift 5; \"$@\"; }}; {}", launch.words[2].replace("exec sudo", "sudo"));
+        // `output` gives the shell an empty stdin.
+        let output = std::process::Command::new("sh").args(["-c", &script]).args(&launch.words[3..]).output().unwrap();
+        assert!(!output.status.success() && has_failed(&output.stderr), "{output:?}");
     }
 }
