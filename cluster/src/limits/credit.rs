@@ -61,6 +61,6 @@ pub const FLOW_MESSAGE_BYTES: usize = 4 << 10;
 /// Two nodes count as near if their round-trip time without queueing is below this value.
 pub const NEAR_ROUND_TRIP: Duration = Duration::from_millis(5);
 
-/// Divisor for [`CIRCUIT_BULK_BYTES_MAX`] and for the share of new flows between near nodes. The result still allows
-/// 400 MB/s, and the initial data for many slow readers stays in memory for a long time.
+/// Divisor for [`CIRCUIT_BULK_BYTES_MAX`] between near nodes. The result still allows 400 MB/s, and the initial data
+/// for many slow readers stays in memory for a long time.
 pub const NEAR_DIVISOR: usize = 4;

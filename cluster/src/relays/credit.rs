@@ -22,7 +22,6 @@ use super::lane::Violation;
 use crate::limits::{
     CREDIT_ASKS_MAX, CREDIT_BYTES_FIRST, CREDIT_BYTES_MIN, CREDIT_BYTES_SLOW, CREDIT_DURATION, CREDIT_ROUND_TRIPS,
     CREDIT_WRITES_PER_ASK, FAST_READER_BYTES, FLOW_BUDGET_BYTES, FLOW_WINDOW_BYTES, LANE_WINDOW_BYTES_MAX,
-    NEAR_DIVISOR,
 };
 
 /// A flow control message from one end of a circuit to the other. A flow is identified by its stream number.
@@ -96,6 +95,13 @@ const CLASSES: [Class; CLASS_COUNT] = [
     Class { after: 256 << 20, window: WINDOW_BYTES_MAX, halving: 16 << 20 },
 ];
 
+/// Between near nodes, new flows keep their full window until they have this many bytes in flight together. A few
+/// concurrent responses then need no credit, which would cost a packet through the relay in each direction.
+const NEAR_UNSHARED_BYTES: u64 = 4 << 20;
+
+/// How much faster their window shrinks beyond [`NEAR_UNSHARED_BYTES`]. The first class then holds about 6 MiB.
+const NEAR_WEIGHT: u64 = 16;
+
 impl Class {
     /// Returns the window when the other flows have `others_bytes` in flight. It decreases linearly between halvings.
     fn window_given(&self, others_bytes: u64) -> u64 {
@@ -117,6 +123,7 @@ pub enum Carrier {
 /// The inputs to a window's size that come from outside its flow.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Conditions {
+    /// The current time. It is used only if `is_reader_slow` is set.
     pub now: MonotonicTime,
     pub round_trip: Duration,
     /// The budget usage of whichever end uses more.
@@ -206,8 +213,11 @@ impl Window {
     pub fn size(&self, conditions: &Conditions, carrier: Carrier) -> u64 {
         let free_bytes = FLOW_BUDGET_BYTES.saturating_sub(conditions.used_bytes);
         let scale = |bytes: u64| bytes * free_bytes / FLOW_BUDGET_BYTES;
-        let weight = if conditions.is_near && self.class() == 0 { NEAR_DIVISOR as u64 } else { 1 };
-        let share = scale(CLASSES[self.class()].window_given(conditions.others_bytes * weight));
+        let mut others_bytes = conditions.others_bytes;
+        if conditions.is_near && self.class() == 0 {
+            others_bytes = others_bytes.saturating_sub(NEAR_UNSHARED_BYTES) * NEAR_WEIGHT;
+        }
+        let share = scale(CLASSES[self.class()].window_given(others_bytes));
         let mut size = share.min(self.reader_limit);
         if carrier == Carrier::Circuit {
             size = size.min(FLOW_WINDOW_BYTES.into());

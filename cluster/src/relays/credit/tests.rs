@@ -133,6 +133,13 @@ fn nearby_peers_buffer_less_for_many_flows_but_keep_the_initial_window() {
 }
 
 #[test]
+fn a_few_concurrent_responses_between_nearby_peers_keep_the_initial_window() {
+    let mut pair = Pair { is_near: true, ..Pair::default() };
+    pair.class_bytes[0] = 7 * (512 << 10);
+    assert_eq!(pair.size(&Window::default()), CREDIT_BYTES_FIRST);
+}
+
+#[test]
 fn small_writes_block_before_quinn_would_close_the_circuit() {
     let pair = Pair::default();
     let mut window = Window::default();

@@ -16,6 +16,7 @@ use postroad_cluster::{
         lane::Violation,
     },
 };
+use postroad_core::time::MonotonicTime;
 use tokio::sync::Semaphore;
 
 use super::{
@@ -192,12 +193,14 @@ impl FlowCredit {
 
     fn conditions(&self, window: &Window) -> Conditions {
         let class_bytes = self.circuit.account.classes[window.class()].load(Ordering::Relaxed);
+        let is_reader_slow = self.is_remote_reader_slow.load(Ordering::Relaxed);
         Conditions {
-            now: self.circuit.clock.now(),
+            // Every read gets here, and the clock is the most expensive input.
+            now: if is_reader_slow { self.circuit.clock.now() } else { MonotonicTime::ZERO },
             round_trip: Duration::from_micros(self.circuit.round_trip_us.load(Ordering::Relaxed)),
             used_bytes: self.circuit.used_bytes(),
             others_bytes: class_bytes.saturating_sub(window.class_bytes()),
-            is_reader_slow: self.is_remote_reader_slow.load(Ordering::Relaxed),
+            is_reader_slow,
             is_near: self.circuit.is_near.load(Ordering::Relaxed),
         }
     }
