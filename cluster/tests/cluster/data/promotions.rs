@@ -16,7 +16,7 @@ use postroad_cluster::{
     },
 };
 
-use super::bench::{A, B, C, Fault, Fixture, Reachability, process, shop};
+use super::bench::{A, B, C, Fault, Fixture, Reachability, container, process, shop};
 
 fn automatic(on: &[NodeId]) -> WorkloadSpec {
     let mut spec = process(on);
@@ -41,6 +41,20 @@ fn promotion_requires_an_unreachable_owner_a_copy_and_a_confirmed_lease() {
     assert_eq!(fixture.data(Promote(B)), Err(code::DATA_NO_COPY));
     fixture.list(&[A, B]).unwrap();
     assert_eq!(fixture.act(WorkloadAction::Data { name: shop(), order: Promote(B) }), Err(code::DATA_OWNER_UNCERTAIN));
+}
+
+#[test]
+fn standby_can_be_promoted_if_the_owners_engine_is_down_and_no_replica_runs() {
+    let mut fixture = Fixture::running(container(&[A, B], &["data"]));
+    fixture.host(A).fault = Some(Fault::EngineDown);
+    fixture.run(5);
+    assert_eq!(fixture.data(Promote(B)), Err(code::DATA_OWNER_ANSWERS), "its containers are still serving");
+    fixture.host(A).runs = false;
+    fixture.run(5);
+    assert_eq!(fixture.data(Promote(A)), Err(code::DATA_OWNER_ANSWERS));
+    fixture.data(Promote(B)).unwrap();
+    fixture.until(100, |fixture| fixture.runner() == Some(B));
+    assert!(fixture.ownership().replaced.contains_key(&A), "the old owner keeps its data");
 }
 
 #[test]

@@ -31,6 +31,20 @@ impl WorkloadStatus {
         })
     }
 
+    /// Returns a drained node if only drained nodes may run the workload, so that it cannot start. A drained node still
+    /// starts a workload with a lease, but gets no new placement.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn blocking_drain(&self) -> Option<&str> {
+        if self.needs_lease() || !self.replicas.is_empty() || !self.starting.is_empty() {
+            return None;
+        }
+        let may_run = |host: &&CandidateStatus| self.data.as_ref().is_none_or(|data| data.owner == host.node);
+        let mut hosts = self.candidates.iter().filter(may_run);
+        let first = hosts.next()?;
+        (first.is_drained && hosts.all(|host| host.is_drained)).then_some(first.node.as_str())
+    }
+
     /// Returns the standby if it would be promoted automatically.
     #[doc(hidden)]
     #[must_use]
@@ -99,8 +113,17 @@ impl WorkloadStatus {
             });
         }
         let host = self.candidates.iter().find(|candidate| candidate.node == *owner);
-        let obstacle = host.filter(|host| !host.is_drained && self.replicas.is_empty())?.obstacle.as_ref()?;
-        Some(format!("it can run only on {owner}, which has its data; {owner}: {obstacle}"))
+        let is_blocked = |host: &&CandidateStatus| !host.is_drained || self.blocking_drain().is_some();
+        let host = host.filter(|host| self.replicas.is_empty() && is_blocked(host))?;
+        let blocked = format!("it can run only on {owner}, which has its data; {owner}: {}", host.obstacle.as_ref()?);
+        if host.engine_problem.is_none() || data.promotable().is_none() {
+            return Some(blocked);
+        }
+        Some(format!(
+            "{blocked}; {}. Repair the container engine if you can. To fail over to that copy and lose all later \
+             writes: postroad workload promote {name}",
+            data.copy_summary()
+        ))
     }
 
     /// Explains why the data cannot currently be moved off its owner, if it cannot.
@@ -217,5 +240,31 @@ impl WorkloadStatus {
         }
         let is_move = matches!(outcome.cause, DataCause::Move | DataCause::Drain);
         is_move.then(|| format!("it is starting on {}; {}", data.owner, outcome.summary()))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn owner_whose_engine_is_down_gets_a_promotion_hint_only_if_there_is_a_copy() {
+        for (engine_problem, copy, is_suggested) in [
+            (json!("it does not start"), json!({}), true),
+            (json!("it does not start"), json!(null), false),
+            (json!(null), json!({}), false),
+        ] {
+            let owner = json!({ "node": "a", "obstacle": "it is not ready", "engine_problem": engine_problem });
+            let data = json!({ "owner": "a", "standby": "b", "copy": copy });
+            let status = json!({
+                "name": "shop", "state": "down", "copies": [], "wanted": 1, "failover": "calm", "has_data": true,
+                "candidates": [owner], "voters": [{ "relay": "c" }],
+            });
+            let status: WorkloadStatus = serde_json::from_value(status).unwrap();
+            let reason = status.why_data(&serde_json::from_value(data).unwrap()).unwrap();
+            assert_eq!(reason.contains("postroad workload promote shop"), is_suggested, "{reason}");
+        }
     }
 }

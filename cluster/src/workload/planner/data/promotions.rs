@@ -197,7 +197,9 @@ pub(super) fn find_blocker(owned: OwnershipFacts<'_>, node: NodeId) -> Option<Pr
     // An operator can restore the owner's files manually and promote the owner to accept them. The owner may stop
     // reporting data loss during that promotion, which must not abort it.
     let is_accepting_own_files = node == ownership.owner && ownership.change.is_some();
-    if !ownership.is_doubted && !was_owner && !is_accepting_own_files && owned.is_owner_healthy() {
+    let needs_other_host = node != ownership.owner && owned.is_owner_engine_down();
+    let can_owner_continue = owned.is_owner_healthy() && !needs_other_host;
+    if !ownership.is_doubted && !was_owner && !is_accepting_own_files && can_owner_continue {
         return Some(PromotionBlocker::OwnerResponds);
     }
     let Some(report) = owned.report(node) else { return Some(PromotionBlocker::NoReport) };
