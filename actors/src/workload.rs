@@ -9,6 +9,7 @@
 //! - `readiness`: TCP and HTTP health checks
 //! - `container_health`: health checks based on the container engine's state
 //! - `preparer`: the actor that keeps the host ready to start containers
+//! - `start_checks`: detects that the host could not start a process
 //! - `data`: the actor that owns a workload's data on this host, or keeps a copy of it
 //! - `archivist`: the actor that backs up and restores that data
 //! - `backups`: the actor that schedules backups
@@ -52,6 +53,7 @@ mod replicas;
 pub mod routing;
 mod secrets;
 mod spares;
+mod start_checks;
 pub mod status;
 mod verdict;
 mod voter;
@@ -93,6 +95,7 @@ use self::{
     preparer::PreparerHandler,
     replicas::Replicas,
     routing::{Routing, peers::Peers},
+    start_checks::StartChecks,
     status::WorkloadStatus,
 };
 use crate::{
@@ -128,6 +131,7 @@ pub struct Workloads {
     pub routing: Arc<Routing>,
     replicas: Arc<Replicas>,
     failures: Failures,
+    start_checks: StartChecks,
     commands: Commands,
     /// Each remote job that runs on this host holds a reference.
     jobs: Arc<()>,
@@ -185,6 +189,7 @@ impl Workloads {
             routing,
             replicas,
             failures: Failures::default(),
+            start_checks: StartChecks::default(),
             jobs: Arc::default(),
             report_soon,
             round: Mutex::default(),
@@ -430,6 +435,7 @@ impl Component for Workloads {
         report.workloads.commands = self.command_reports();
         if self.replicas.is_host() {
             report.workloads.started = self.commands.started;
+            report.workloads.start_obstacles = self.start_obstacles();
             report.workloads.capacity =
                 self.node.settings.resources.as_ref().and_then(|meter| Some(meter.host()?.rounded()));
         }

@@ -3,11 +3,10 @@
 
 use std::{mem, time::Duration};
 
-use postroad_cluster::{printable::shortened, workload::limits::DATA_REASON_BYTES_MAX};
 use postroad_core::level::Level;
 
 use super::jobs::JobRunner;
-use crate::{ports::sleep, workload::secrets};
+use crate::{ports::sleep, workload::start_checks};
 
 /// The time between two checks. Each looks up a user and at most three paths.
 const INTERVAL: Duration = Duration::from_secs(10);
@@ -15,7 +14,7 @@ const INTERVAL: Duration = Duration::from_secs(10);
 /// Checks this host for as long as the custodian runs.
 pub(super) async fn repeat(runner: JobRunner) {
     loop {
-        let found = find_obstacle(&runner).await.map(|reason| shortened(&reason, DATA_REASON_BYTES_MAX));
+        let found = find_obstacle(&runner).await;
         let before = mem::replace(&mut runner.custody.state().start_obstacle, found.clone());
         if before != found {
             runner.workloads.report_soon.notify_waiters();
@@ -35,8 +34,5 @@ async fn find_obstacle(runner: &JobRunner) -> Option<String> {
     if !is_standby {
         return None;
     }
-    if let Err(error) = secrets::check(node, &view.program) {
-        return Some(error.to_string());
-    }
-    runner.workloads.replicas.find_obstacle(view.program).await
+    start_checks::find_obstacle(node, &runner.workloads.replicas, view.program).await
 }

@@ -109,6 +109,10 @@ pub struct WorkloadReport {
     #[doc(hidden)]
     #[serde(default, with = "Since::<5>")]
     pub has_disk_problem: bool,
+    /// The process workloads that do not run on the node and that it could not start, each with the reason.
+    #[doc(hidden)]
+    #[serde(default, with = "Since::<5>")]
+    pub start_obstacles: BTreeMap<Name, String>,
 }
 
 /// Why a node accepts no connections for a workload.

@@ -1,0 +1,97 @@
+//! Checks that this host has what its process workloads need to start: the program, its user, its paths and its
+//! secrets. Otherwise only a failover would reveal that a spare cannot take over. The preparer does the same for
+//! containers.
+
+use std::{
+    collections::BTreeMap,
+    sync::{Arc, Mutex},
+    time::Duration,
+};
+
+use postroad_cluster::{
+    id::Name,
+    printable::shortened,
+    workload::{limits::DATA_REASON_BYTES_MAX, record::ProgramSpec},
+};
+use postroad_core::time::MonotonicTime;
+use postroad_runtime::locks::lock;
+
+use super::{Workloads, replicas::Replicas, secrets};
+use crate::context::NodeContext;
+
+/// The minimum time between two rounds. A round looks up a user and at most three paths for each workload.
+const INTERVAL: Duration = Duration::from_secs(10);
+
+#[derive(Default)]
+pub(super) struct StartChecks(Arc<Mutex<State>>);
+
+#[derive(Default)]
+struct State {
+    obstacles: BTreeMap<Name, String>,
+    /// This is `NEVER` during a round, so that a hung disk blocks at most one thread.
+    next_round: MonotonicTime,
+}
+
+/// Returns why this host could not start the program.
+pub(super) async fn find_obstacle(node: &NodeContext, replicas: &Replicas, program: ProgramSpec) -> Option<String> {
+    let reason = match secrets::check(node, &program) {
+        Ok(()) => replicas.find_obstacle(program).await?,
+        Err(error) => error.to_string(),
+    };
+    Some(shortened(&reason, DATA_REASON_BYTES_MAX))
+}
+
+impl Workloads {
+    /// Returns the result of the last round of checks, and starts the next round if it is due.
+    pub(super) fn start_obstacles(&self) -> BTreeMap<Name, String> {
+        let mut state = lock(&self.start_checks.0);
+        if self.node.now() >= state.next_round {
+            let programs = self.idle_programs();
+            if programs.is_empty() {
+                state.obstacles.clear();
+            } else {
+                state.next_round = MonotonicTime::NEVER;
+                self.spawn_round(programs);
+            }
+        }
+        state.obstacles.clone()
+    }
+
+    /// The processes that this host may have to start. A workload with data is checked by its standby's custodian.
+    fn idle_programs(&self) -> Vec<(Name, ProgramSpec)> {
+        let mut programs = Vec::new();
+        let Some(accepted) = self.node.snapshot() else { return programs };
+        let view = &accepted.content.workloads;
+        let running = self.replicas.running();
+        for (name, replica) in view.replicas() {
+            let is_process = !replica.program.workload_kind().needs_engine();
+            // A node no longer gets the secrets of a replica that it was told to remove.
+            let placement = view.placements.get(name);
+            let may_start = placement.is_none_or(|placement| placement.is_wanted || placement.spare.is_some());
+            if is_process && may_start && !running.contains(name) && !view.data.contains_key(name) {
+                programs.push((name.clone(), replica.program.clone()));
+            }
+        }
+        programs
+    }
+
+    fn spawn_round(&self, programs: Vec<(Name, ProgramSpec)>) {
+        let node = Arc::clone(&self.node);
+        let replicas = Arc::clone(&self.replicas);
+        let state = Arc::clone(&self.start_checks.0);
+        let report_soon = Arc::clone(&self.report_soon);
+        self.node.io_runtime.spawn(async move {
+            let mut obstacles = BTreeMap::new();
+            for (name, program) in programs {
+                if let Some(reason) = find_obstacle(&node, &replicas, program).await {
+                    obstacles.insert(name, reason);
+                }
+            }
+            let mut state = lock(&state);
+            if state.obstacles != obstacles {
+                report_soon.notify_waiters();
+            }
+            *state = State { obstacles, next_round: node.now().saturating_add(INTERVAL) };
+        });
+    }
+}
