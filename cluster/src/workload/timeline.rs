@@ -139,7 +139,7 @@ pub enum Outcome {
 pub struct KnownReplica {
     pub epoch: Epoch,
     pub version: Version,
-    /// When it started, by its node's clock.
+    /// When it started or last recovered from a failure, by its node's clock. Earlier failures do not explain its end.
     pub since: WallTime,
     pub state: ReplicaState,
     /// Whether a change that the cluster knows about is expected to replace it.

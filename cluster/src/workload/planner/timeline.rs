@@ -13,6 +13,7 @@ use crate::{
     workload::{
         lease::Wanted,
         limits::{OBSERVATIONS_PROPOSED_MAX, REPORT_LASTS, REPORT_PAUSE},
+        report::ReplicaCondition,
         timeline::{KnownReplica, Observation, ReplicaState, TimelineSummary, bounded_reason},
         view::{RunningReport, WorkloadReport},
     },
@@ -88,9 +89,8 @@ fn arrivals(facts: Facts<'_>, timeline: &TimelineSummary) -> Vec<Observation> {
     for node in Conditions::new(facts).nodes().filter(|node| !is_silent(facts, *node)) {
         let Some(report) = facts.planner.last_report(node) else { continue };
         let Some(&RunningReport { epoch, since, .. }) = running(report, facts.name) else { continue };
-        let Some(health) = report.conditions.get(facts.name).and_then(|condition| condition.running.as_ref()) else {
-            continue;
-        };
+        let Some(condition) = report.conditions.get(facts.name) else { continue };
+        let Some(health) = &condition.running else { continue };
         let version = health.version;
         let known = timeline.replicas.get(&node);
         let known = known.filter(|known| known.is_running() && known.epoch == epoch && known.version == version);
@@ -98,12 +98,17 @@ fn arrivals(facts: Facts<'_>, timeline: &TimelineSummary) -> Vec<Observation> {
             observations.push(Observation::Running { node, epoch, version, since });
         }
         if let Some(since) = health.healthy_since
-            && known.is_none_or(|known| known.state == ReplicaState::Starting)
+            && known.is_none_or(|known| known.state == ReplicaState::Starting || has_recovered(known, condition, since))
         {
             observations.push(Observation::Healthy { node, epoch, since });
         }
     }
     observations
+}
+
+/// Whether a replica survived a failure that its node still reports, as a project does when a service is restarted.
+fn has_recovered(known: &KnownReplica, condition: &ReplicaCondition, healthy_since: WallTime) -> bool {
+    condition.failure.as_ref().is_some_and(|failure| known.since < failure.at && failure.at <= healthy_since)
 }
 
 /// How a known replica ended, if its node reports that it is gone. A node may report the failure after the stop.
@@ -134,4 +139,31 @@ fn is_move_abandoned(facts: Facts<'_>, to: NodeId) -> bool {
         || record.lease.wanted == Wanted::OnlyOn(to)
         || facts.staying().any(|node| node == to);
     record.ownership.is_none() && !is_planned && facts.had_time_for_reports() && !facts.runs_on(to)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{
+        id::Version,
+        workload::{lease::Epoch, report::ReplicaFailure},
+    };
+
+    #[test]
+    fn failure_that_the_replica_survived_does_not_explain_its_end() {
+        let name: Name = "wiki".parse().unwrap();
+        let failure = ReplicaFailure { at: WallTime(10), ..ReplicaFailure::default() };
+        let condition = ReplicaCondition { running: None, failure: Some(failure) };
+        let (epoch, state) = (Epoch(1), ReplicaState::Healthy);
+        let mut known = KnownReplica { epoch, version: Version(1), since: WallTime(1), state, is_outgoing: false };
+        assert!(!has_recovered(&known, &condition, WallTime(5)));
+        assert!(has_recovered(&known, &condition, WallTime(14)));
+
+        let report =
+            WorkloadReport { conditions: [(name.clone(), condition.clone())].into(), ..WorkloadReport::default() };
+        assert!(matches!(departure(&name, NodeId(1), &known, &report), Some(Observation::Failed { .. })));
+        known.since = WallTime(14);
+        assert!(!has_recovered(&known, &condition, WallTime(14)), "a recovery is observed only once");
+        assert!(matches!(departure(&name, NodeId(1), &known, &report), Some(Observation::Stopped { .. })));
+    }
 }

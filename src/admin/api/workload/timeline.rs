@@ -115,23 +115,61 @@ fn describe_restore_point(taken: WallTime, restored: WallTime) -> String {
     format!("{}, which was {} old", time_of_day(taken), duration(restored.since(taken)))
 }
 
+/// A replica may or may not have served between repeated failures, so no single duration is the downtime.
+fn describe_duration(entry: &TimelineEntry, ended: WallTime) -> String {
+    let total = duration(ended.since(entry.began));
+    match entry.cause {
+        Cause::ReplicaFailed { count: 2.., last, .. } => {
+            format!("{total} after the first failure, and {} after the last", duration(ended.since(last)))
+        }
+        _ => format!("after {total}"),
+    }
+}
+
 fn describe_outcome(entry: &TimelineEntry) -> String {
     let place = entry.to.as_ref().map(|to| format!(" on {to}")).unwrap_or_default();
     let is_loss = matches!(entry.cause, Cause::Unreachable { .. } | Cause::ReplicaFailed { .. });
-    // For repeated failures, the recovery is measured from the latest failure.
-    let since = if let Cause::ReplicaFailed { last, .. } = entry.cause { last } else { entry.began };
-    let after = entry.ended.map(|ended| duration(ended.since(since))).unwrap_or_default();
+    let after = entry.ended.map(|ended| describe_duration(entry, ended)).unwrap_or_default();
     let outcome = match &entry.outcome {
         Outcome::Pending if is_loss => "no replacement has been reported yet".to_owned(),
         Outcome::Pending => "in progress".to_owned(),
         Outcome::Starting => format!("waiting for a healthy replica{place}"),
-        Outcome::Healthy => format!("healthy{place} after {after}"),
-        Outcome::Completed => format!("completed{place} after {after}"),
+        Outcome::Healthy => format!("healthy{place} {after}"),
+        Outcome::Completed => format!("completed{place} {after}"),
         Outcome::Failed(reason) => format!("failed{place}: {reason}"),
         Outcome::Cancelled => "superseded by a stop or another change".to_owned(),
     };
     match entry.copy_age_seconds {
         Some(age) => format!("{outcome}; the promoted copy was {} old", duration(Duration::from_secs(age))),
         None => outcome,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use postroad_cluster::id::Version;
+
+    use super::*;
+
+    #[test]
+    fn recovery_from_repeated_failures_is_measured_from_the_first_failure_too() {
+        for (count, last, expected) in [
+            (1, WallTime(0), "healthy on par-1 after 42 s"),
+            (2, WallTime(40_000), "healthy on par-1 42 s after the first failure, and 2 s after the last"),
+        ] {
+            let entry = TimelineEntry {
+                id: Version(1),
+                kind: Kind::Failover,
+                cause: Cause::ReplicaFailed { reason: String::new(), count, last },
+                began: WallTime(0),
+                from: None,
+                to: Some("par-1".to_owned()),
+                outcome: Outcome::Healthy,
+                ended: Some(WallTime(42_000)),
+                copy_age_seconds: None,
+                trace: None,
+            };
+            assert_eq!(describe_outcome(&entry), expected);
+        }
     }
 }

@@ -33,6 +33,11 @@ impl Recorder<'_> {
             Observation::Healthy { node, epoch, since } => {
                 if self.enter(node, epoch, &[ReplicaState::Starting], ReplicaState::Healthy) {
                     self.on_healthy(node, self.plausible(since));
+                } else if let Some(known) = self.timeline.replicas.get_mut(&node)
+                    && known.epoch == epoch
+                    && known.state == ReplicaState::Healthy
+                {
+                    known.since = known.since.max(since);
                 }
             }
             Observation::Stopped { node, epoch } => {
