@@ -50,7 +50,7 @@ pub(crate) fn full_page(
     html! {
         (all_alerts(overview, workloads.unwrap_or_default()))
         (picture::draw(&arranged))
-        (running(workloads, links))
+        (running(overview, workloads, links))
         (render(overview, query))
     }
 }
@@ -59,7 +59,11 @@ fn all_alerts(overview: &Overview, workloads: &[WorkloadStatus]) -> Markup {
     alerts::render(&incidents(&overview.problems), overview, workloads)
 }
 
-fn running(workloads: Result<&[WorkloadStatus], &Failure>, links: Result<&Links, &Failure>) -> Markup {
+fn running(
+    overview: &Overview,
+    workloads: Result<&[WorkloadStatus], &Failure>,
+    links: Result<&Links, &Failure>,
+) -> Markup {
     let query = Query::default();
     let part = |title: &str, path: &str, add: Markup, found: Result<(usize, grid::Grid), &Failure>| {
         html! { section id={ "overview-" (title.to_lowercase()) } {
@@ -78,8 +82,10 @@ fn running(workloads: Result<&[WorkloadStatus], &Failure>, links: Result<&Links,
             }
         } }
     };
-    let summary =
-        |all: &[WorkloadStatus]| (all.len(), grid::workload::summary(&grid::workload::worst_first(all, ROWS_SHOWN)));
+    let summary = |all: &[WorkloadStatus]| {
+        let shown = grid::workload::worst_first(all, ROWS_SHOWN);
+        (all.len(), grid::workload::summary_with_problems(&shown, &overview.problems))
+    };
     let first_links = |page: &Links| {
         let mut table = grid::traffic::links(page);
         table.rows.truncate(ROWS_SHOWN);
@@ -148,6 +154,20 @@ fn stats(overview: &Overview, alerts: usize) -> Markup {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn running_workload_that_fails_for_its_clients_is_marked() {
+        let mut overview = crate::model::diagnosis::tests::fleet();
+        let workloads = [fleet::tests::workload(&serde_json::json!({ "state": "running" }))];
+        let page = |overview: &Overview| running(overview, Ok(&workloads), Err(&Failure::usage(""))).into_string();
+        assert!(!page(&overview).contains("failing for clients"));
+        let problem = serde_json::json!({
+            "severity": "failing", "code": "ADDRESS_FAILING", "subject": "workload shop", "message": "", "hint": "",
+            "since": 0, "local": false,
+        });
+        overview.problems.push(serde_json::from_value(problem).unwrap());
+        assert!(page(&overview).contains("failing for clients"));
+    }
 
     #[test]
     fn shows_how_many_nodes_may_fail() {
