@@ -504,6 +504,7 @@ async fn limits_are_enforced_where_cgroup_controllers_exist() {
             assert_eq!(replica.limits().tasks, None, "{kind} reports a limit that it cannot enforce");
             wait_until("all run", || host.output().contains("all")).await;
         }
+        assert_eq!(replica.has_unenforced_limits(), replica.limits() != wanted);
         replica.order(Order::Kill).unwrap();
         replica.ended().await;
     }

@@ -173,6 +173,7 @@ fn start_program<'a>(
         containment: kind,
         group: containment.group.as_ref().map(|group| group.path().to_owned()),
         limits: containment.limits,
+        requested_limits: Some(spec.limits),
         takes_requests: true,
         takes_commands: true,
         takes_pauses: true,

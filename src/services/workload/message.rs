@@ -355,6 +355,9 @@ pub struct KeeperRecord {
     pub(super) group: Option<PathBuf>,
     /// The limits that are in effect.
     pub(super) limits: Limits,
+    /// The limits that the workload requests for a process. Keepers from release 0.4.0 and earlier do not record them.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) requested_limits: Option<Limits>,
     /// Whether the keeper handles a [`Request`]. Keepers from release 0.1.0 ignore all of them.
     #[serde(default)]
     pub(super) takes_requests: bool,

@@ -287,6 +287,12 @@ impl RunningReplica {
         self.record.limits
     }
 
+    /// Whether the replica was started with a limit that this host does not enforce.
+    #[doc(hidden)]
+    pub fn has_unenforced_limits(&self) -> bool {
+        self.record.requested_limits.is_some_and(|requested| requested != self.record.limits)
+    }
+
     /// Sends an order to the keeper without blocking.
     ///
     /// # Errors
@@ -454,6 +460,7 @@ mod tests {
                 containment: ContainmentKind::Cgroup,
                 group: None,
                 limits: postroad_cluster::workload::record::Limits::default(),
+                requested_limits: None,
                 takes_requests: true,
                 takes_commands: true,
                 takes_pauses: true,

@@ -178,6 +178,7 @@ async fn run_replica(spec: &FenceSpec, node: &mut Node, kill_timer: &mut KillTim
         containment: ContainmentKind::Cgroup,
         group: None,
         limits: Limits::default(),
+        requested_limits: None,
         takes_requests: true,
         takes_commands: false,
         takes_pauses: true,
