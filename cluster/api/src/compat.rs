@@ -21,6 +21,9 @@ pub const NO_PAGE: &str = "the console has no page";
 #[doc(hidden)]
 pub const BAD_BODY: &str = "the body of";
 
+/// The error of release 0.4.0 for a dry run with a Compose file. It knows the field, but not on that route.
+const NO_DEFINITION_IN_DRY_RUN: &str = "a new definition cannot be rehearsed";
+
 const PACKET_TEXT: &str = "fabric.packet_bytes_max of the two nodes bounds the size of packets";
 
 /// Matches `path` against a route pattern and returns the path parameter.
@@ -100,7 +103,8 @@ pub fn new_page(path: &str) -> &str {
 /// Returns whether a node rejected a request because it does not know the route or the format of the body.
 #[doc(hidden)]
 pub fn is_unknown_request(failure: &Failure) -> bool {
-    failure.kind == Kind::Usage && [NO_ROUTE, NO_PAGE, BAD_BODY].iter().any(|start| failure.message.starts_with(start))
+    let starts = [NO_ROUTE, NO_PAGE, BAD_BODY, NO_DEFINITION_IN_DRY_RUN];
+    failure.kind == Kind::Usage && starts.iter().any(|start| failure.message.starts_with(start))
 }
 
 fn rules_at(address: &str) -> &'static [Rule] {
@@ -120,6 +124,18 @@ pub fn add_old_names_of_command(noun: &str, data: &mut Value) {
     for (_, rules) in COMMANDS.iter().filter(|(old_noun, _)| *old_noun == noun) {
         add_old(rules, data, None);
     }
+    add_empty_labels(data);
+}
+
+/// Adds the `selinux` field to every mount of a specification. Scripts for release 0.4.0 may read it, but a node omits
+/// it while it is empty, because the CLI of release 0.3.0 would refuse to change the workload.
+fn add_empty_labels(value: &mut Value) {
+    each("containers/mounts/*", value, &mut |mount| {
+        if let Value::Object(fields) = mount {
+            fields.entry("selinux").or_insert_with(|| "".into());
+        }
+    });
+    each("*", value, &mut add_empty_labels);
 }
 
 /// Adds the new field names to an older node's response for `address`.
@@ -196,6 +212,20 @@ mod tests {
     use serde_json::json;
 
     use super::*;
+
+    #[test]
+    fn commands_print_the_empty_label_of_a_mount() {
+        let with_mounts = |mounts: Value| json!({ "revisions": [{ "spec": { "containers": { "mounts": mounts } } }] });
+        let mut data = with_mounts(json!([{}, { "selinux": "Z" }]));
+        add_old_names_of_command("workload", &mut data);
+        assert_eq!(data, with_mounts(json!([{ "selinux": "" }, { "selinux": "Z" }])));
+    }
+
+    #[test]
+    fn dry_run_that_an_older_node_rejects_is_an_unknown_request() {
+        assert!(is_unknown_request(&Failure::usage("a new definition cannot be rehearsed")));
+        assert!(!is_unknown_request(&Failure::usage("the port is missing")));
+    }
 
     #[test]
     fn old_field_names_are_added_with_their_old_values() {
