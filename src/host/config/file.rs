@@ -48,16 +48,21 @@ pub fn read_text(path: &Path) -> io::Result<String> {
 }
 
 fn read_from_disk(path: &Path) -> io::Result<String> {
-    let bytes = input::read_bytes(path, CONFIG_BYTES_MAX)?;
+    decode(&input::read_bytes(path, CONFIG_BYTES_MAX)?)
+}
+
+/// Decodes the content of a configuration file in the same way as [`read_text`].
+#[doc(hidden)]
+pub fn decode(bytes: &[u8]) -> io::Result<String> {
     // TOML cannot contain zero bytes, so a zero byte indicates UTF-16 without a byte order mark.
-    let mark: &[u8] = match bytes[..] {
+    let mark: &[u8] = match bytes {
         [1..0x80, 0, ..] => &[0xff, 0xfe],
         [0, 1..0x80, ..] => &[0xfe, 0xff],
         _ => &[],
     };
     let with_line_feeds = |text: String| if text.contains('\n') { text } else { text.replace('\r', "\n") };
-    input::decode(&[mark, &bytes].concat()).map(with_line_feeds).or_else(|error| {
-        let text = with_line_feeds(String::from_utf8_lossy(&bytes).into_owned());
+    input::decode(&[mark, bytes].concat()).map(with_line_feeds).or_else(|error| {
+        let text = with_line_feeds(String::from_utf8_lossy(bytes).into_owned());
         if has_intact_values(&text) { Ok(text) } else { Err(error) }
     })
 }
