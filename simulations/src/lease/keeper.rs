@@ -53,7 +53,10 @@ impl World {
         }
         let is_old = timer.is_some_and(|timer| timer != replica.timer);
         let skips_keeper_timer = self.plan.defect == Some(Defect::NoKeeper) && event == keeper::Event::Timer;
-        let Some(keeper) = replica.keeper.as_mut().filter(|_| !is_old && !skips_keeper_timer) else { return };
+        if is_old || skips_keeper_timer {
+            return;
+        }
+        let Some(keeper) = replica.keeper.as_mut() else { return };
         if let (Some(Defect::StopBegunLate), keeper::Event::Extended { deadline }) = (self.plan.defect, &mut event) {
             deadline.until = deadline.until.saturating_add(deadline.grace + deadline.kill);
         }
