@@ -110,6 +110,7 @@ impl ProjectEngine for SystemEngine {
 
     fn provide(&self, plan: Arc<ContainerPlan>, site: Site) -> EngineFuture<()> {
         self.with(|shared| async move {
+            shared.disks.check(&shared.client, &plan).await?;
             // Leave the image names empty, because no container is created here.
             let ensure_images = (BTreeMap::new(), shared.cached_info().await?);
             let setup = shared.setup_at(&plan, &site, &ensure_images);
