@@ -238,7 +238,7 @@ fn differing_copy(workload: &WorkloadStatus) -> Option<(Kind, String, String)> {
     let files = format::plural(copy.differences, "file");
     let owner = &data.owner;
     let message = format!(
-        "earlier copies of workload {name} may be corrupt: the daily comparison found {files} on {standby} that \
+        "earlier copies of workload {name} may be corrupt: a verification found {files} on {standby} that \
          differed from {owner} without a known write"
     );
     let hint = format!(
