@@ -7,6 +7,7 @@ use postroad_actors::ports::{
     command::TerminalSize,
     replica::{ReplicaSecret, StopKill},
 };
+use postroad_api::status::workload::NOT_EXECUTED;
 use postroad_cluster::{
     id::Name,
     workload::{
@@ -317,7 +318,7 @@ impl fmt::Display for StartError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::TooLate => f.write_str("the replica was not started, because its lease expires too soon"),
-            Self::NotExecuted { program, error } => write!(f, "could not run {}: {error}", program.display()),
+            Self::NotExecuted { program, error } => write!(f, "{NOT_EXECUTED}{}: {error}", program.display()),
             Self::NotContained { tried } => {
                 f.write_str("this host cannot isolate a replica's processes")?;
                 tried.iter().try_for_each(|(kind, error)| write!(f, "; {kind}: {error}"))

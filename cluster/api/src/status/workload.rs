@@ -23,7 +23,7 @@ pub use self::{
         ChangeStatus, CopyStatus, DataCause, DataFault, DataStatus, DataStep, OutcomeStatus, ReplacedStatus,
         SendingStatus, TroubleStatus,
     },
-    replica::{ABOUT_TO_STOP, ReplicaStatus, StopKill},
+    replica::{ABOUT_TO_STOP, NOT_EXECUTED, ReplicaStatus, StopKill},
     rollout::{RolloutError, RolloutStatus},
 };
 

@@ -6,7 +6,7 @@ use postroad_cluster::{
 };
 use postroad_core::time::WallTime;
 
-use super::{CandidateStatus, REPLACED_WITHIN, WorkloadState, WorkloadStatus};
+use super::{CandidateStatus, NOT_EXECUTED, REPLACED_WITHIN, WorkloadState, WorkloadStatus};
 
 impl WorkloadStatus {
     /// Explains why no other node could currently take one of the replicas, if none could. A node on which the program
@@ -218,8 +218,7 @@ impl WorkloadStatus {
     pub fn unexecutable_program_hint(&self) -> Option<String> {
         let failures = self.others().filter_map(|candidate| Some((candidate, candidate.failure.as_ref()?)));
         let (candidate, (_, failure)) = failures.max_by_key(|(_, (at, _))| *at)?;
-        // Released nodes report this cause only as text, so the prefix is part of the protocol.
-        if self.kind.is_some() || !failure.starts_with("could not run ") {
+        if self.kind.is_some() || !failure.starts_with(NOT_EXECUTED) {
             return None;
         }
         Some(format!(

@@ -15,6 +15,10 @@ use serde::{Deserialize, Serialize};
 #[doc(hidden)]
 pub const ABOUT_TO_STOP: &str = "it is about to stop";
 
+/// The start of the failure of a program that could not be executed. Released nodes report this cause only as text.
+#[doc(hidden)]
+pub const NOT_EXECUTED: &str = "could not run ";
+
 /// A running replica.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReplicaStatus {
