@@ -180,6 +180,7 @@ impl Workloads {
             peers,
             Arc::clone(&report_soon),
         );
+        let start_checks = StartChecks::new(Arc::clone(&node), Arc::clone(&replicas), Arc::clone(&report_soon));
         let workloads = Self {
             commands: Commands::new(node.wall()),
             node,
@@ -189,7 +190,7 @@ impl Workloads {
             routing,
             replicas,
             failures: Failures::default(),
-            start_checks: StartChecks::default(),
+            start_checks,
             jobs: Arc::default(),
             report_soon,
             round: Mutex::default(),
@@ -435,7 +436,7 @@ impl Component for Workloads {
         report.workloads.commands = self.command_reports();
         if self.replicas.is_host() {
             report.workloads.started = self.commands.started;
-            report.workloads.start_obstacles = self.start_obstacles();
+            report.workloads.start_obstacles = self.start_checks.obstacles();
             report.workloads.capacity =
                 self.node.settings.resources.as_ref().and_then(|meter| Some(meter.host()?.rounded()));
         }

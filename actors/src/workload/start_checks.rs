@@ -15,15 +15,20 @@ use postroad_cluster::{
 };
 use postroad_core::time::MonotonicTime;
 use postroad_runtime::locks::lock;
+use tokio::sync::Notify;
 
-use super::{Workloads, replicas::Replicas, secrets};
+use super::{replicas::Replicas, secrets};
 use crate::context::NodeContext;
 
 /// The minimum time between two rounds. A round looks up a user and at most three paths for each workload.
 const INTERVAL: Duration = Duration::from_secs(10);
 
-#[derive(Default)]
-pub(super) struct StartChecks(Arc<Mutex<State>>);
+pub(super) struct StartChecks {
+    node: Arc<NodeContext>,
+    replicas: Arc<Replicas>,
+    report_soon: Arc<Notify>,
+    state: Arc<Mutex<State>>,
+}
 
 #[derive(Default)]
 struct State {
@@ -41,10 +46,14 @@ pub(super) async fn find_obstacle(node: &NodeContext, replicas: &Replicas, progr
     Some(shortened(&reason, DATA_REASON_BYTES_MAX))
 }
 
-impl Workloads {
+impl StartChecks {
+    pub(super) fn new(node: Arc<NodeContext>, replicas: Arc<Replicas>, report_soon: Arc<Notify>) -> Self {
+        Self { node, replicas, report_soon, state: Arc::default() }
+    }
+
     /// Returns the result of the last round of checks, and starts the next round if it is due.
-    pub(super) fn start_obstacles(&self) -> BTreeMap<Name, String> {
-        let mut state = lock(&self.start_checks.0);
+    pub(super) fn obstacles(&self) -> BTreeMap<Name, String> {
+        let mut state = lock(&self.state);
         if self.node.now() >= state.next_round {
             let programs = self.idle_programs();
             if programs.is_empty() {
@@ -78,7 +87,7 @@ impl Workloads {
     fn spawn_round(&self, programs: Vec<(Name, ProgramSpec)>) {
         let node = Arc::clone(&self.node);
         let replicas = Arc::clone(&self.replicas);
-        let state = Arc::clone(&self.start_checks.0);
+        let state = Arc::clone(&self.state);
         let report_soon = Arc::clone(&self.report_soon);
         self.node.io_runtime.spawn(async move {
             let mut obstacles = BTreeMap::new();

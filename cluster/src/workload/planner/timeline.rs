@@ -154,7 +154,8 @@ mod tests {
         let name: Name = "wiki".parse().unwrap();
         let failure = ReplicaFailure { at: WallTime(10), ..ReplicaFailure::default() };
         let condition = ReplicaCondition { running: None, failure: Some(failure) };
-        let (epoch, state) = (Epoch(1), ReplicaState::Healthy);
+        let epoch = Epoch(1);
+        let state = ReplicaState::Healthy;
         let mut known = KnownReplica { epoch, version: Version(1), since: WallTime(1), state, is_outgoing: false };
         assert!(!has_recovered(&known, &condition, WallTime(5)));
         assert!(has_recovered(&known, &condition, WallTime(14)));
