@@ -340,8 +340,9 @@ enum Verb {
     /// Run a command inside a running replica
     #[command(after_help = "Example: postroad workload exec db -it -- psql\n\n\
                             With -i or -t, input and output are streamed unchanged, there is no time limit, and the \
-                            command's exit status is passed through. Without them, the first 64 KiB of output are \
-                            printed when the command exits, and the exit status is 0 only if the command succeeded.\n\n\
+                            command's exit status is passed through. Without them, the command gets no input, and the \
+                            exit status is 0 only if the command succeeded. Output to a file or a pipe is complete \
+                            and unchanged, while a terminal shows the first 64 KiB when the command exits.\n\n\
                             The command is recorded in the audit log, which every node can read, so do not include \
                             passwords.")]
     Exec(exec::Exec),

@@ -87,6 +87,29 @@ fn exec_runs_command_in_context_of_process_replica() {
     assert_eq!(child.wait_with_output().unwrap().status.code(), Some(137));
 }
 
+#[test]
+fn redirected_output_is_complete_and_unchanged_without_flags() {
+    let cluster = two_hosts();
+    cluster.add("app", "/bin/sleep 600", "--on fra-1 --mode available");
+    let streams = Streams { hosts: &cluster.0, from: 0, line: "exec app" };
+    let dump: Vec<u8> = (0..=u8::MAX).cycle().take(1 << 20).collect();
+    let path = cluster.0.path("dump");
+    fs::write(&path, &dump).unwrap();
+    let copied = streams.shell("", &format!("cat {}; echo note >&2", path.display())).output().unwrap();
+    assert_eq!((copied.status.code(), &*String::from_utf8_lossy(&copied.stderr)), (Some(0), "note\n"));
+    assert!(copied.stdout == dump, "{} of {} bytes", copied.stdout.len(), dump.len());
+
+    let full = fs::File::options().write(true).open("/dev/full").unwrap();
+    assert_eq!(streams.shell("", "echo dump").stdout(full).output().unwrap().status.code(), Some(1));
+    assert_eq!(streams.shell("", "exit 7").output().unwrap().status.code(), Some(1));
+    assert_eq!(streams.shell("--timeout 1", "sleep 600").output().unwrap().status.code(), Some(5));
+
+    for (flags, warning) in [("", "did not receive standard input"), ("-t", "-t changes line endings")] {
+        let output = streams.shell(flags, "true").stdin(fs::File::open(&path).unwrap()).output().unwrap();
+        assert!(String::from_utf8_lossy(&output.stderr).contains(warning), "{output:?}");
+    }
+}
+
 /// A script that writes a mix of long and short lines, each in its own packet. It creates a file once its output is
 /// blocked or closed.
 const CHATTY: &str = r"

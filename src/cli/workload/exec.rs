@@ -3,7 +3,10 @@
 mod stream;
 mod terminal;
 
-use std::io::{self, IsTerminal, Write};
+use std::{
+    io::{self, IsTerminal, Write},
+    time::Duration,
+};
 
 use clap::Args;
 use postroad_actors::ports::engine::ExecOutput;
@@ -19,6 +22,7 @@ use postroad_cluster::{
 };
 use postroad_host::output::{errors::Failure, result::Output};
 use postroad_trust::SecretValue;
+use rustix::io::ioctl_fionread;
 use serde_json::json;
 
 use crate::cli::{Context, read};
@@ -68,20 +72,37 @@ impl Exec {
         let client = context.client()?;
         let workload = read(&present::settled_workload(&client, &self.options.workload)?)?;
         let node = self.options.node(&workload)?;
+        // A job returns only the start of the output, as text. That is enough for a terminal, but not for a dump.
+        let is_redirected = !context.global.json && !io::stdout().is_terminal();
+        if is_redirected {
+            let start = self.options.command_start(node.clone(), false);
+            match stream::run_redirected(context, &start, Duration::from_secs(self.timeout.into())) {
+                // The command has not started. The job below fails if it cannot return the output intact.
+                Err(failure) if failure.code == "NODE_TOO_OLD" => {}
+                status => return Ok(self.finish(Output::default(), &node, status?)),
+            }
+        }
         let done = self.job(&client, &node, &workload)?;
         if !context.global.json {
-            // Ignore write errors. The reader may have closed the pipe, as `head` does.
-            let _ = write(io::stdout(), &done.stdout);
-            let _ = write(io::stderr(), &done.stderr);
+            print(&done, is_redirected)?;
         }
-        let (exit, end) = match done.exit_code {
-            Some(0) => (None, None),
-            Some(status) => (Some(Kind::Failed), Some(format!("the command exited with status {status} on {node}"))),
-            None => (Some(Kind::TimedOut), Some(format!("the command was killed after {} s on {node}", self.timeout))),
-        };
         let truncation_note =
             (done.is_cut && !context.global.json).then(|| "to get the complete output, use -i".to_owned());
-        Ok(Output { exit, ..to_output(&node, &done) }.warn(truncation_note).warn(end))
+        Ok(self.finish(to_output(&node, &done).warn(truncation_note), &node, done.exit_code))
+    }
+
+    /// Adds the exit status and warnings for a command that ran without `-i` or `-t`.
+    fn finish(&self, output: Output, node: &str, exit_code: Option<i32>) -> Output {
+        let (exit, end) = match exit_code {
+            Some(0) => (None, None),
+            Some(status) => (Some(Kind::Failed), Some(format!("the command exited with status {status} on {node}"))),
+            None => {
+                let seconds = self.timeout;
+                let end = format!("the command timed out after {seconds} s on {node}. For no time limit, use -i");
+                (Some(Kind::TimedOut), Some(end))
+            }
+        };
+        Output { exit, ..output }.warn(self.options.ignored_input()).warn(end)
     }
 
     fn job(&self, client: &Client, node: &str, workload: &Workload) -> Result<ExecOutput, Failure> {
@@ -115,16 +136,28 @@ impl CommandOptions {
     /// Runs the command and streams its input and output.
     pub(super) fn stream(&self, context: &Context, is_one_off: bool) -> Result<Output, Failure> {
         let client = context.client()?;
-        let start = CommandStart {
-            node: self.node(&read(&present::settled_workload(&client, &self.workload)?)?)?,
+        let node = self.node(&read(&present::settled_workload(&client, &self.workload)?)?)?;
+        let output = stream::run(context, &self.command_start(node, is_one_off))?;
+        Ok(output.warn(self.ignored_input()))
+    }
+
+    /// Returns a warning if standard input has data that the command did not receive, as in `psql < dump` without `-i`.
+    fn ignored_input(&self) -> Option<String> {
+        let stdin = io::stdin();
+        let has_data = !stdin.is_terminal() && ioctl_fionread(&stdin).is_ok_and(|bytes| bytes > 0);
+        (has_data && !self.interactive).then(|| "the command did not receive standard input. To send it, use -i".into())
+    }
+
+    fn command_start(&self, node: String, is_one_off: bool) -> CommandStart {
+        CommandStart {
+            node,
             workload: self.workload.clone(),
             is_one_off,
             service: self.service.clone(),
             command: self.command.clone(),
             has_input: self.interactive,
             terminal: self.tty.then(terminal::size),
-        };
-        stream::run(context, &start)
+        }
     }
 
     /// Selects the replica's node. It validates first, so that the audit log has no commands that could not have run.
@@ -174,6 +207,25 @@ fn decoded(base64: &str) -> Result<String, Failure> {
     let bytes = SecretValue::from_base64(base64)
         .ok_or_else(|| Failure::failed("ANSWER_MALFORMED", "the command's output was received incomplete"))?;
     Ok(String::from_utf8_lossy(bytes.expose()).into_owned())
+}
+
+/// Prints a job's output. Fails if the output goes to a file or a pipe, and may not be what the command wrote.
+fn print(done: &ExecOutput, is_redirected: bool) -> Result<(), Failure> {
+    let written = write(io::stdout(), &done.stdout);
+    // There is nowhere to report this error.
+    let _ = write(io::stderr(), &done.stderr);
+    match written {
+        // The reader closed the pipe, as `head` does.
+        Err(error) if error.kind() == io::ErrorKind::BrokenPipe => Ok(()),
+        Err(error) => Err(Failure::failed("EXEC_FAILED", format!("could not write the command's output: {error}"))),
+        Ok(()) if is_redirected && (done.is_cut || done.stdout.contains(char::REPLACEMENT_CHARACTER)) => {
+            let message = "the command ran, but its output is truncated or altered, because a node runs an older \
+                           release that returns only 64 KiB of text";
+            Err(Failure::failed("EXEC_FAILED", message)
+                .hint("Upgrade the nodes. To see their releases: postroad node list"))
+        }
+        Ok(()) => Ok(()),
+    }
 }
 
 /// Writes the text, sanitizing it only for a terminal.

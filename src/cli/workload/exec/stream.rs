@@ -7,6 +7,7 @@ use std::{
     os::fd::AsFd,
     sync::Arc,
     thread,
+    time::Duration,
 };
 
 use bytes::Bytes;
@@ -14,6 +15,7 @@ use futures_util::future::select_all;
 use postroad_actors::ports::engine::KeptOutput;
 use postroad_api::{endpoint, types::CommandStart};
 use postroad_client::runtime;
+use postroad_cluster::printable::plain_text;
 use postroad_host::{
     api::frames::Frame,
     output::{errors::Failure, result::Output},
@@ -23,6 +25,7 @@ use tokio::{
     signal::unix::{Signal, SignalKind, signal},
     sync::mpsc,
     task::spawn_blocking,
+    time::sleep,
 };
 
 use super::terminal::{self, RawMode};
@@ -34,17 +37,57 @@ const READ_BYTES: usize = 64 << 10;
 /// Shells report death by signal as this value plus the signal number.
 const SIGNALLED: i32 = 128;
 
+/// Where a command's output goes.
+enum Destination<'a> {
+    /// This process's stdout and stderr, unchanged. A closed pipe ends the command.
+    Attached,
+    /// A buffer for the start of the output.
+    Buffer(&'a mut KeptOutput),
+    /// Like `Attached`, for `exec` without `-i` or `-t`. Error output is sanitized for a terminal, and the command
+    /// keeps running if the reader closes the pipe.
+    Redirected,
+}
+
 /// Runs the command and adopts its exit status. With `--json`, returns the start of its output instead of printing it.
 pub(super) fn run(context: &Context, start: &CommandStart) -> Result<Output, Failure> {
-    let client = context.client()?;
     let is_json = context.global.json;
-    let is_raw = start.has_input && start.terminal.is_some();
-    if is_raw && (is_json || !io::stdin().is_terminal()) {
+    if needs_raw_mode(start) && (is_json || !io::stdin().is_terminal()) {
         return Err(Failure::usage("-i with -t requires a terminal on standard input, and cannot be used with --json")
             .hint("Remove -t"));
     }
-    let runtime = runtime()?;
     let mut kept = is_json.then(KeptOutput::default);
+    let destination = kept.as_mut().map_or(Destination::Attached, Destination::Buffer);
+    let status = attach(context, start, destination, None)?;
+    // Clamp to 255. Truncating to the low byte could give 0, which means success.
+    let _ = context.exit.set(status.and_then(|status| u8::try_from(status).ok()).unwrap_or(u8::MAX).into());
+    let is_altered = start.terminal.is_some() && !is_json && !io::stdout().is_terminal();
+    let warning = is_altered.then(|| {
+        "-t changes line endings and mixes error messages into the output. For a dump or other data, use -i without -t"
+            .to_owned()
+    });
+    Ok(kept.map(|kept| super::to_output(&start.node, &kept.with(status))).unwrap_or_default().warn(warning))
+}
+
+/// Runs a command whose output goes to a file or a pipe. Returns its exit status, or `None` after `limit`.
+pub(super) fn run_redirected(context: &Context, start: &CommandStart, limit: Duration) -> Result<Option<i32>, Failure> {
+    attach(context, start, Destination::Redirected, Some(limit))
+}
+
+const fn needs_raw_mode(start: &CommandStart) -> bool {
+    start.has_input && start.terminal.is_some()
+}
+
+/// Starts the command, and forwards its streams until it exits. After `limit`, it returns `None` and disconnects, which
+/// makes the host stop the command.
+fn attach(
+    context: &Context,
+    start: &CommandStart,
+    destination: Destination<'_>,
+    limit: Option<Duration>,
+) -> Result<Option<i32>, Failure> {
+    let client = context.client()?;
+    let is_raw = needs_raw_mode(start);
+    let runtime = runtime()?;
     let ended = runtime.block_on(async {
         let connection = client.upgrade(&endpoint::COMMAND_START.with(start), CommandStart::PROTOCOL).await?;
         // Catch signals before entering raw mode, so that the terminal is always restored. Without raw mode there is
@@ -56,18 +99,15 @@ pub(super) fn run(context: &Context, start: &CommandStart) -> Result<Output, Fai
         let (from_host, mut to_host) = split(connection);
         tokio::select! {
             biased;
-            kind = next_signal(signals) => Ok(SIGNALLED + kind.as_raw_value()),
+            kind = next_signal(signals) => Ok(Some(SIGNALLED + kind.as_raw_value())),
+            () = sleep(limit.unwrap_or_default()), if limit.is_some() => Ok(None),
             failure = pass_input(&mut to_host, start) => Err(failure),
-            status = pass_output(BufReader::with_capacity(READ_BYTES, from_host), kept.as_mut()) => status,
+            status = pass_output(BufReader::with_capacity(READ_BYTES, from_host), destination) => status.map(Some),
         }
     });
     // Do not wait, because a write may be blocked on a pipe that nobody reads.
     runtime.shutdown_background();
-    let status =
-        ended.map_err(|failure| Failure { message: format!("{}: {}", start.node, failure.message), ..failure })?;
-    // Clamp to 255. Truncating to the low byte could give 0, which means success.
-    let _ = context.exit.set(u8::try_from(status).unwrap_or(u8::MAX).into());
-    Ok(kept.map(|kept| super::to_output(&start.node, &kept.with(Some(status)))).unwrap_or_default())
+    ended.map_err(|failure| Failure { message: format!("{}: {}", start.node, failure.message), ..failure })
 }
 
 fn local(what: &str, error: &io::Error) -> Failure {
@@ -134,26 +174,32 @@ fn read_input(frames: &mpsc::Sender<io::Result<Frame>>, has_terminal: bool) {
 }
 
 /// Writes all output, then returns the exit status.
-async fn pass_output(mut host: impl AsyncRead + Unpin, mut kept: Option<&mut KeptOutput>) -> Result<i32, Failure> {
+async fn pass_output(mut host: impl AsyncRead + Unpin, mut destination: Destination<'_>) -> Result<i32, Failure> {
     let unwritten = |error: io::Error| local("write the output", &error);
     // Bypass `stdout`, which is line-buffered.
     let open = |stream: &dyn AsFd| stream.as_fd().try_clone_to_owned().map(File::from).map(Arc::new).map_err(unwritten);
     let files = [open(&io::stdout())?, open(&io::stderr())?];
+    let is_redirected = matches!(destination, Destination::Redirected);
+    let sanitizes_errors = is_redirected && io::stderr().is_terminal();
     loop {
         let (is_error, bytes) = match Frame::read(&mut host).await.map_err(|error| stream_error(&error))? {
             Frame::Output(bytes) => (false, bytes),
+            Frame::ErrorOutput(bytes) if sanitizes_errors => {
+                (true, Bytes::from(plain_text(&String::from_utf8_lossy(&bytes)).into_owned()))
+            }
             Frame::ErrorOutput(bytes) => (true, bytes),
             Frame::Exit(status) => return Ok(status),
             Frame::Failed(failure) => return Err(failure),
             _ => continue,
         };
-        if let Some(kept) = &mut kept {
+        if let Destination::Buffer(kept) = &mut destination {
             kept.add(is_error, &bytes);
             continue;
         }
         let file = Arc::clone(&files[usize::from(is_error)]);
         match spawn_blocking(move || (&*file).write_all(&bytes)).await.map_err(io::Error::other).flatten() {
             // The reader closed the pipe, as `head` does.
+            Err(error) if error.kind() == io::ErrorKind::BrokenPipe && is_redirected => {}
             Err(error) if error.kind() == io::ErrorKind::BrokenPipe => {
                 return Ok(SIGNALLED + SignalKind::pipe().as_raw_value());
             }
