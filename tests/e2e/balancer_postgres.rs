@@ -271,6 +271,19 @@ fn read_only_primary(cluster: &PostgresCluster, balancer: &Balancer) {
     balancer.settle("db-1", &["db-2", "db-3"]);
 }
 
+// A setting of the monitoring account or its database does not apply to applications.
+#[test]
+fn read_only_monitoring_account_does_not_block_writes() {
+    let Some(cluster) = PostgresCluster::start(0, false) else { return };
+    for scope in ["ROLE monitor", "ROLE monitor IN DATABASE postgres", "DATABASE postgres"] {
+        cluster.ask(0, &format!("ALTER {scope} SET default_transaction_read_only = on"));
+        let balancer = balance(&cluster, &[0], "");
+        balancer.settle("db-1", &[]);
+        asked(balancer.rw, "CREATE TABLE written (id int); DROP TABLE written");
+        cluster.ask(0, &format!("SET transaction_read_only = off; ALTER {scope} RESET ALL"));
+    }
+}
+
 // A paused server accepts TCP but never responds. Its clients are disconnected within the bound, not at the first miss.
 fn black_holed_primary(cluster: &PostgresCluster, balancer: &Balancer) {
     let session = Session::open(balancer.rw);

@@ -45,6 +45,14 @@ SELECT extract(epoch FROM pg_postmaster_start_time()) || ' ' || current_setting(
        current_setting('cluster_name') AS cluster_name,
        current_setting('server_version') AS version";
 
+/// Whether a read-only session means that the server is read-only. A setting of the monitoring account, its database or
+/// its session does not apply to applications. Such a setting also hides the server's own value, which only a superuser
+/// can then read, so the server counts as writable.
+const IS_SERVER_READ_ONLY: &str = "\
+SELECT current_setting('transaction_read_only')::bool
+       AND NOT (setting::bool AND source IN ('user', 'database', 'database user', 'client', 'session')) AS read_only
+  FROM pg_settings WHERE name = 'default_transaction_read_only'";
+
 /// Probes the node behind `session`.
 pub(super) async fn run_probe(session: &mut Session, address: SocketAddr) -> Result<ProbeAnswer, ProbeError> {
     let row = only(session.rows(QUERY).await?)?;
@@ -55,6 +63,17 @@ pub(super) async fn run_probe(session: &mut Session, address: SocketAddr) -> Res
         Some(list) => replicas(&list)?,
         None => Vec::new(),
     };
+    let mut refused = is_unprivileged.then(|| {
+        ProbeError::new(ProbeErrorKind::Rights, "the account needs the pg_monitor role to see replicas and sessions")
+    });
+    let mut writable = !standby && !yes(&row, "read_only")?;
+    if !standby && !writable {
+        // This is a separate query, so that other probes do not depend on access to `pg_settings`.
+        match session.rows(IS_SERVER_READ_ONLY).await {
+            Err(failure) if failure.cause.is_refusal() => refused = Some(failure),
+            rows => writable = !yes(&only(rows?)?, "read_only")?,
+        }
+    }
     Ok(ProbeAnswer {
         address,
         // `cluster_name` cannot identify a server, because it is the same on all servers in Debian and under Patroni.
@@ -66,7 +85,7 @@ pub(super) async fn run_probe(session: &mut Session, address: SocketAddr) -> Res
             (false, true) => Role::Primary,
             (false, false) => Role::None,
         },
-        writable: !standby && !yes(&row, "read_only")?,
+        writable,
         epoch: number(&row, "epoch")?,
         connections: number(&row, "connections")?,
         connections_max: number(&row, "connections_max")?,
@@ -84,12 +103,7 @@ pub(super) async fn run_probe(session: &mut Session, address: SocketAddr) -> Res
             Some(Some(connection)) => Some(receiver_name(connection, text(&row, "cluster_name")?)),
             _ => None,
         },
-        refused: is_unprivileged.then(|| {
-            ProbeError::new(
-                ProbeErrorKind::Rights,
-                "the account needs the pg_monitor role to see replicas and sessions",
-            )
-        }),
+        refused,
         version: text(&row, "version")?.to_owned(),
         gaps: Gaps { streams: is_unprivileged, ..Gaps::default() },
         galera: None,
