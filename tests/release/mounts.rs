@@ -285,3 +285,21 @@ fn add_rejects_data_used_by_running_project() {
     let added = add(" --yes");
     assert!(added.exit == 0 && added.text.contains("where site-db-1 stores its data"), "{}", added.text);
 }
+
+#[test]
+fn services_can_clear_run_or_mount_it_read_only() {
+    const PROJECT: &str = r#"services:
+  web:
+    image: clearing:1
+  monitor:
+    image: web:1
+    volumes: ["./conf:/run:ro"]
+"#;
+    let Some(env) = new_env() else { return };
+    let script = "set -e; mkdir -p /run; rm -rf /run/*; touch /tmp/cleared; trap 'exit 0' TERM; sleep 600 & wait";
+    env.engine(HOME).load(&Image::busybox("clearing:1").script(script));
+    let files = write(&env, "shop", PROJECT);
+    cli(&env, &format!("add shop {files} --service web --on fra-1 --mode available --prove-after 1")).done();
+    inside(&env, "web", "test -e /tmp/cleared");
+    assert_eq!(inside(&env, "monitor", "ls /run"), "run");
+}

@@ -414,7 +414,7 @@ impl Project<'_> {
         all.add(
             Topic::General,
             "inspect",
-            "docker inspect shows the restart policy as no, and a mount at /run/postroad",
+            "docker inspect shows the restart policy as no, and a mount under /.postroad or /run/postroad",
             hint,
         );
         all.add(Topic::General, "labels", "the config_files and working_dir labels do not refer to your files", "");

@@ -61,8 +61,13 @@ pub(super) const COMPOSE_NETWORK: &str = "com.docker.compose.network";
 /// Set to `True` on a `docker compose run` container, which is not part of its project.
 pub const COMPOSE_RUN: &str = "com.docker.compose.oneoff";
 
-/// The path at which containers mount their replica's gate directory.
+/// The path at which containers with secret files mount their replica's gate directory. It cannot change, because
+/// users' settings refer to the files by path.
 pub const GATE_MOUNT: &str = "/run/postroad";
+
+/// The path at which all other containers mount the gate directory. It is directly under the root, because a container
+/// may clear any other directory or mount it read-only.
+pub(super) const ROOT_GATE_MOUNT: &str = "/.postroad";
 
 /// The epoch of dry-run containers, which are created only to check that the engine accepts them. No replica has this
 /// epoch.

@@ -22,7 +22,7 @@ use crate::workload::docker::{
     },
     inspect::{items, text},
     mounts::request::add_to_service,
-    names::{GATE_MOUNT, TRIAL},
+    names::TRIAL,
 };
 
 /// The subdirectory of the gate directory that stores the project's own secrets and configs. A service may see only its
@@ -79,7 +79,7 @@ pub(crate) fn model(project: &Project, setup: &Setup<'_>) -> Result<Value, Engin
             // Every service must mount something from the gate directory. Otherwise closing the gate would not block
             // the service, and it could start after its replica has stopped.
             if setup.epoch == TRIAL || secret_files(setup, name).is_empty() {
-                volumes.push(mount(SECRETS, &format!("{GATE_MOUNT}/{SECRETS}")));
+                volumes.push(mount(SECRETS, &setup.secrets_directory(name)));
             }
             volumes.extend(files.map(|file| mount(&format!("{FILES}/{}", file_name(file)), &file.target)));
         }
@@ -124,7 +124,7 @@ fn secret_files(setup: &Setup<'_>, service: &str) -> Vec<ProjectFile> {
         has_own |= secret.service.is_some();
         files.push(ProjectFile {
             service: service.to_owned(),
-            target: format!("{GATE_MOUNT}/{SECRETS}/{name}"),
+            target: format!("{}/{name}", setup.secrets_directory(service)),
             content: BASE64.encode(&secret.value),
             user: 0,
             group: 0,

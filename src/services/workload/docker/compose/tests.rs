@@ -136,7 +136,7 @@ fn replica_project_is_fenced_and_has_no_fixed_names() {
         "extra_hosts": ["db:127.77.0.9"],
         "networks": { "back": { "aliases": ["shop-web"] }, "default": { "aliases": ["shop-web"] } },
         "volumes": [
-            mount("/gate/secrets", "/run/postroad/secrets"),
+            mount("/gate/secrets", "/.postroad/secrets"),
             mount(&file(0), "/run/secrets/key"),
             mount(&file(1), "/etc/tok"),
             mount(&file(2), "/motd"),
@@ -145,7 +145,7 @@ fn replica_project_is_fenced_and_has_no_fixed_names() {
     expected["labels"]["postroad.one-off"] = json!("false");
     expected["labels"]["postroad.restart"] = json!("always");
     assert_eq!(model["services"]["web"], expected);
-    assert_eq!(model["services"]["cache"]["volumes"], json!([mount("/gate/secrets", "/run/postroad/secrets")]));
+    assert_eq!(model["services"]["cache"]["volumes"], json!([mount("/gate/secrets", "/.postroad/secrets")]));
     assert_eq!(model["services"]["migrate"]["labels"]["postroad.one-off"], "true");
     assert_eq!(
         model["networks"],

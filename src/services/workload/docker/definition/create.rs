@@ -18,7 +18,7 @@ use crate::workload::docker::{
     images::inspect_image,
     inspect::{items, text},
     mounts::request as mounts,
-    names::{COMPOSE_PROJECT, COMPOSE_SERVICE, GATE_MOUNT},
+    names::{COMPOSE_PROJECT, COMPOSE_SERVICE, GATE_MOUNT, ROOT_GATE_MOUNT},
 };
 
 /// Creates the containers of a replica that do not exist yet, and their networks.
@@ -204,7 +204,7 @@ pub(crate) fn check(created: &Value, setup: &Setup<'_>) -> Result<(), EngineErro
     // must not create a missing source, because that would reopen a closed gate.
     let is_gated = items(&host["Mounts"]).iter().any(|mount| {
         mount["Type"] == "bind"
-            && Path::new(text(&mount["Target"])).starts_with(GATE_MOUNT)
+            && [GATE_MOUNT, ROOT_GATE_MOUNT].iter().any(|path| Path::new(text(&mount["Target"])).starts_with(path))
             && Path::new(text(&mount["Source"])).starts_with(&gate.directory)
             && mount["BindOptions"]["CreateMountpoint"] != true
     });

@@ -11,7 +11,7 @@ use super::{
 use crate::workload::docker::{
     inspect::{items, text},
     mounts::request::add_to_container,
-    names::{COMPOSE_PROJECT, COMPOSE_SERVICE, GATE_MOUNT, ONE_OFF, OWNER},
+    names::{COMPOSE_PROJECT, COMPOSE_SERVICE, ONE_OFF, OWNER},
 };
 
 /// The CPU bandwidth period, in microseconds.
@@ -71,7 +71,8 @@ pub(super) fn container(cloned: &Cloned, setup: &Setup<'_>, image_user: &str) ->
         host.insert("CgroupParent".to_owned(), json!(gate.cgroup_parent));
         // Use `Mounts` instead of `Binds`. For `Binds`, the engine creates a missing source, so it would recreate the
         // gate directory and start the container after the keeper has closed the gate.
-        let mount = json!({ "Type": "bind", "Source": gate.directory, "Target": GATE_MOUNT, "ReadOnly": true });
+        let target = setup.gate_mount(ONLY_SERVICE);
+        let mount = json!({ "Type": "bind", "Source": gate.directory, "Target": target, "ReadOnly": true });
         list_at(&mut host, "Mounts").push(mount);
     }
     if let Some((network, aliases)) = cloned.endpoints.first() {

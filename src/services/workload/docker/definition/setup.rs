@@ -18,7 +18,7 @@ use super::contents::{Cloned, Contents, Object, list_at};
 use crate::workload::{
     docker::{
         inspect::{SHORT_ID, text},
-        names::GATE_MOUNT,
+        names::{GATE_MOUNT, ROOT_GATE_MOUNT},
         obstacles::stored,
     },
     message::EPOCH_VARIABLE,
@@ -111,19 +111,37 @@ impl Setup<'_> {
         self.plan.secrets.iter().filter(|secret| secret.service.as_deref().is_none_or(|only| only == service)).collect()
     }
 
+    fn has_secret_files(&self, service: &str) -> bool {
+        self.secrets(service).iter().any(|secret| matches!(secret.place, SecretPlace::File(_)))
+    }
+
+    /// Returns the path at which a service mounts the gate directory. The engine cannot create a mount point inside a
+    /// read-only mount, and most images link `/var/run` to `/run`.
+    pub(crate) fn gate_mount(&self, service: &str) -> &'static str {
+        let mut mounts = self.plan.program.containers.iter().flat_map(|containers| &containers.mounts);
+        let is_run_read_only = mounts.any(|mount| {
+            mount.service == service && mount.is_read_only && matches!(mount.target.as_str(), "/run" | "/var/run")
+        });
+        if self.has_secret_files(service) && !is_run_read_only { GATE_MOUNT } else { ROOT_GATE_MOUNT }
+    }
+
+    /// Returns the directory of the workload's secret files, as a service sees it.
+    pub(crate) fn secrets_directory(&self, service: &str) -> String {
+        format!("{}/{SECRETS}", self.gate_mount(service))
+    }
+
     /// Returns the environment variables for a service. They override those of the definition and the image.
     pub(crate) fn environment(&self, service: &str) -> Result<BTreeMap<String, String>, EngineError> {
         let mut environment = self.plan.program.environment.clone();
-        let secrets = self.secrets(service);
-        for secret in &secrets {
+        for secret in self.secrets(service) {
             let SecretPlace::Variable(name) = &secret.place else { continue };
             let value = str::from_utf8(&secret.value).ok().filter(|value| !value.contains('\0')).ok_or_else(|| {
                 EngineError::refused(format!("the secret for the variable {name} is not text. Use --secret-file"))
             })?;
             environment.insert(name.clone(), value.to_owned());
         }
-        if secrets.iter().any(|secret| matches!(secret.place, SecretPlace::File(_))) {
-            environment.insert(DIRECTORY_VARIABLE.to_owned(), format!("{GATE_MOUNT}/{SECRETS}"));
+        if self.has_secret_files(service) {
+            environment.insert(DIRECTORY_VARIABLE.to_owned(), self.secrets_directory(service));
         }
         environment.insert(EPOCH_VARIABLE.to_owned(), self.epoch.0.to_string());
         Ok(environment)

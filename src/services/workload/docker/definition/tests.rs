@@ -14,7 +14,10 @@ use postroad_actors::ports::{
     replica::{ReplicaSecret, SecretPlace},
 };
 use postroad_cluster::workload::{
-    container::{ContainerKind, ContainerSpec, mount::HostUse},
+    container::{
+        ContainerKind, ContainerSpec,
+        mount::{HostUse, Mount},
+    },
     lease::Epoch,
     record::{Limits, ProgramSpec},
     settings::ProcessSignal,
@@ -240,6 +243,33 @@ fn av52_create_request_includes_epoch_and_fencing() {
         },
     });
     assert_eq!(request::container(&cloned, &replica.setup(), "app:app"), Ok(expected));
+}
+
+#[test]
+fn gate_is_mounted_under_run_only_for_secret_files_and_a_writable_run() {
+    for (has_secret_file, target, is_read_only, expected) in [
+        (false, "/data", false, "/.postroad"),
+        (false, "/var/run", true, "/.postroad"),
+        (true, "/data", true, "/run/postroad"),
+        (true, "/var/run", false, "/run/postroad"),
+        (true, "/var/run", true, "/.postroad"),
+        (true, "/run", true, "/.postroad"),
+    ] {
+        let mut replica = Replica::new(ContainerKind::Container, &[""]);
+        let mount = Mount { target: target.to_owned(), is_read_only, ..Mount::default() };
+        replica.plan.program.containers.as_mut().unwrap().mounts = vec![mount];
+        if has_secret_file {
+            let place = SecretPlace::File("key".to_owned());
+            replica.plan.secrets.push(ReplicaSecret { place, value: Vec::new(), service: None });
+        }
+        let setup = replica.setup();
+        let created = request::container(&Cloned::default(), &setup, "").unwrap();
+        let gate = created["HostConfig"]["Mounts"].as_array().unwrap().last().unwrap();
+        assert_eq!(gate["Target"], expected, "{target}");
+        assert_eq!(check(&created, &setup), Ok(()));
+        let directory = setup.environment("").unwrap().remove("CREDENTIALS_DIRECTORY");
+        assert_eq!(directory, has_secret_file.then(|| format!("{expected}/secrets")), "{target}");
+    }
 }
 
 // AV-17: ports are published only on the host where the container was adopted.
