@@ -12,6 +12,7 @@ use postroad_api::{
     endpoint,
     types::{SecretChange, SecretList, SecretSet},
 };
+use postroad_client::plan::present;
 use postroad_cluster::{
     id::Name,
     workload::secret::{check_size, limits::VALUE_BYTES_MAX},
@@ -21,6 +22,7 @@ use postroad_host::{
     output::{
         errors::Failure,
         format::{self, now},
+        progress::ProgressOutput,
         result::Output,
         table::Table,
     },
@@ -31,7 +33,7 @@ use serde_json::{Value, json};
 use super::{
     Context, read,
     removal::Removal,
-    workload::{Following, follow_all},
+    workload::{Following, follow_all, secrets::shared_warning},
 };
 
 /// Manage passwords, keys and certificates for workloads
@@ -147,6 +149,12 @@ fn set(context: &Context, name: &Name, file: Option<&Path>, following: &Followin
     );
     let mut by_entry: BTreeMap<u64, Vec<Name>> = BTreeMap::new();
     for rollout in rollouts {
+        let (workload, _) = present::workload(&context.client()?, &rollout.workload)?;
+        if let Some(warning) = shared_warning(&workload.name, &workload.spec, |used| used.name == *name) {
+            let line = format!("workload {}: all services restart, because they share secret {name}", workload.name);
+            ProgressOutput::new(context.style, context.global.json).line(line);
+            output.warnings.push(warning);
+        }
         by_entry.entry(rollout.entry).or_default().push(rollout.workload);
     }
     let mut results = Vec::new();

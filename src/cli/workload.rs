@@ -28,6 +28,7 @@ mod preview;
 mod push;
 mod restore;
 mod room;
+pub(super) mod secrets;
 mod show;
 mod text;
 pub(super) mod urls;

@@ -114,6 +114,30 @@ fn failed_rollout_is_reported_until_operator_accepts_it() {
     hosts.cli(0, "workload stop api").done();
 }
 
+#[test]
+fn rollback_and_later_deploys_warn_about_a_previous_secret_value() {
+    let (hosts, _) = proven();
+    let set_secret = |value: &str| {
+        fs::write(hosts.path("value"), value).unwrap();
+        hosts.cli(0, &format!("secret set db --file {}", hosts.path("value").display())).done();
+    };
+    let warnings = |line: &str| {
+        let output = hosts.cli(0, line);
+        assert_eq!(output.exit, 0, "{}", output.text);
+        output.json["warnings"].to_string()
+    };
+    let pass_secret = "workload set api --secret-env PASSWORD=db";
+    set_secret("first");
+    hosts.cli(0, pass_secret).done();
+    set_secret("second");
+    for line in ["workload rollback api", "workload set api --env VERSION=2"] {
+        let found = warnings(line);
+        assert!(found.contains("previous value of secret db") && found.contains("PASSWORD=db"), "{line}: {found}");
+    }
+    assert!(!warnings(pass_secret).contains("previous value"));
+    assert_eq!(hosts.cli(0, "secret list").done()["secrets"][0]["outdated"].to_string(), "[]");
+}
+
 // AV-6
 // AV-61, AV-62, with `restart_waits_for_the_rollout_and_stop_pauses_the_rollout`,
 // `stop_right_after_adoption_waits_for_the_takeover`, `av10_no_other_node_starts_before_the_original_is_taken_over`

@@ -22,7 +22,7 @@ use super::{
     follow::{Follower, Following},
     give_back, images, mounts,
     other_data::DataChange,
-    text, urls,
+    secrets, text, urls,
     wait::wait,
 };
 use crate::cli::{Context, certificate, confirm, options::Parsed, passphrase, read};
@@ -231,6 +231,9 @@ fn await_change(
     // After a rollback, this reflects only the changes that were kept.
     let after: Workload = read(&with_exact_spec(output.clone()))?;
     output.warnings.extend(replica_warnings(&after).into_iter().filter(|_| !following.detach));
+    if output.data["outcome"] != Outcome::Unknown.as_str() {
+        output.warnings.extend(secrets::outdated_warning(context, &after));
+    }
     if after.spec.from != before.spec.from {
         if !following.detach && !after.certificates.is_empty() {
             output.warnings.extend(certificate::warnings(context, name));
@@ -299,10 +302,11 @@ pub(super) fn apply(
 
 /// Handles an `apply` without changes. It still follows the rollout that an earlier `apply` started.
 fn nothing_to_change(context: &Context, page: Output, following: &Following) -> Result<Output, Failure> {
-    let subject = Subject::deploy(read::<Workload>(&page)?.as_of);
-    let followed = Follower::new(context, following).follow(page.clone(), subject)?;
+    let workload: Workload = read(&page)?;
+    let warning = secrets::outdated_warning(context, &workload);
+    let followed = Follower::new(context, following).follow(page.clone(), Subject::deploy(workload.as_of))?;
     let output = followed.map_or_else(|| result_without_wait(page, Outcome::Done), Ok)?;
-    Ok(Output { human: format!("nothing to change: {}", output.human), ..output })
+    Ok(Output { human: format!("nothing to change: {}", output.human), ..output }.warn(warning))
 }
 
 pub(super) fn rollback(
@@ -314,21 +318,22 @@ pub(super) fn rollback(
 ) -> Result<Output, Failure> {
     // Only ask interactively, because a script must not block. The result includes a warning in both cases.
     let may_ask = !yes && passphrase::is_interactive();
-    let revision = if may_ask { confirm_other_data(context, name, revision)? } else { revision };
+    let revision = if may_ask { confirm_rollback(context, name, revision)? } else { revision };
     let response = context.change(Wanted::Revision(name, revision))?;
     let workload: Workload = read(&response)?;
+    let warning = secrets::outdated_warning(context, &workload);
     let subject = Subject::rollback(workload.entry.unwrap_or(workload.as_of));
     let followed = Follower::new(context, following).follow(response.clone(), subject)?;
     let mut output = followed.map_or_else(|| result_without_wait(response, Outcome::Done), Ok)?;
     if output.exit.is_none() && workload.rollouts.last().is_some_and(|last| last.has_failed && last.is_dismissed) {
         output.human.push_str("\nThe failure is acknowledged, and its alert is cleared");
     }
-    Ok(output)
+    Ok(output.warn(warning))
 }
 
-/// Asks for confirmation if a rollback switches to different data. Returns the revision that was checked, because the
-/// default target may change while the prompt is open.
-fn confirm_other_data(context: &Context, name: &Name, revision: Option<u32>) -> Result<Option<u32>, Failure> {
+/// Asks for confirmation if a rollback switches to different data or to a previous value of a secret. Returns the
+/// revision that was checked, because the default target may change while the prompt is open.
+fn confirm_rollback(context: &Context, name: &Name, revision: Option<u32>) -> Result<Option<u32>, Failure> {
     let (history, _) = present::history(&context.client()?, name)?;
     let Some(target) = revision.or(history.rollback_target) else { return Ok(None) };
     if let Some(change) = DataChange::between(&history, history.current, target)
@@ -336,6 +341,9 @@ fn confirm_other_data(context: &Context, name: &Name, revision: Option<u32>) -> 
         && let Some(sentence) = change.sentence()
     {
         confirm(false, &sentence)?;
+    }
+    if let Some(question) = secrets::rollback_question(&history, target) {
+        confirm(false, &question)?;
     }
     Ok(Some(target))
 }

@@ -32,7 +32,7 @@ use super::{
     mounts, outdated,
     place::{HostCandidates, is_remote},
     push::{self, Push},
-    urls,
+    secrets, urls,
 };
 use crate::cli::{Context, confirm, passphrase};
 
@@ -127,6 +127,7 @@ pub(super) fn resolve(
     }
     draft.settle_failover(flags, before);
     resolve_loopback(&client, draft, before)?;
+    draft.warnings.extend(secrets::newly_shared_warning(&draft.name, &draft.spec, before));
     if !draft.is_preview {
         forwarded::warn(&client, draft, before)?;
     }

@@ -133,6 +133,9 @@ fn secret_reaches_and_recreates_only_its_target_service() {
     );
     workload(&env, "start shop");
     env.eventually("the secret files are restored", || secrets("app") == "two\ntwoall");
+
+    let rotated = engine.run("printf new | postroad secret set shared --detach 2>&1");
+    assert!(rotated.contains("restarts the whole project"), "{rotated}");
 }
 
 #[test]
