@@ -138,6 +138,38 @@ fn rollback_and_later_deploys_warn_about_a_previous_secret_value() {
     assert_eq!(hosts.cli(0, "secret list").done()["secrets"][0]["outdated"].to_string(), "[]");
 }
 
+#[test]
+fn repeated_deploy_is_only_done_if_the_workload_runs() {
+    let (hosts, _) = proven();
+    let program = hosts.path("api");
+    let file = hosts.path("api.toml");
+    fs::write(
+        &file,
+        format!(
+            "[workload]\nname = \"job\"\nrun = \"{}\"\non = \"ams-1\"\nprove_after_seconds = 1\n",
+            program.display()
+        ),
+    )
+    .unwrap();
+    let apply = format!("workload apply {} --yes", file.display());
+    hosts.cli(0, &apply).done();
+    ended(hosts.cli(0, "workload wait job"), 0, "done");
+    let deploys = [apply, format!("workload set job --run {}", program.display())];
+    for deploy in &deploys {
+        ended(hosts.cli(0, deploy), 0, "done");
+    }
+
+    fs::remove_file(program).unwrap();
+    hosts.until(0, "workload show job", |shown| shown["status"]["state"] == "down");
+    for deploy in &deploys {
+        ended(hosts.cli(0, &format!("{deploy} --timeout 1")), 5, "timed-out");
+    }
+    hosts.cli(0, "workload stop job").done();
+    for deploy in &deploys {
+        ended(hosts.cli(0, deploy), 0, "deferred");
+    }
+}
+
 // AV-6
 // AV-61, AV-62, with `restart_waits_for_the_rollout_and_stop_pauses_the_rollout`,
 // `stop_right_after_adoption_waits_for_the_takeover`, `av10_no_other_node_starts_before_the_original_is_taken_over`

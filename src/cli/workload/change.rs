@@ -3,7 +3,11 @@
 
 use std::{path::Path, time::Instant};
 
-use postroad_api::{Failure, Output, types::Workload};
+use postroad_api::{
+    Failure, Output,
+    status::workload::WorkloadState,
+    types::{Workload, WorkloadSpec},
+};
 use postroad_client::{
     answer::with_exact_spec,
     options::workload::{Flags, addresses, changes::changes, data::has_standby, undo},
@@ -224,6 +228,9 @@ fn await_change(
             _ => output,
         },
         (None, _) if following.detach => result_without_wait(response, Outcome::Detached)?,
+        (None, None) if subject(accepted.as_of).is_deploy() && is_repeated(before, &response)? => {
+            await_unchanged(context, response, following)?
+        }
         (None, None) => result_without_wait(response, Outcome::Done)?,
         (None, Some(_)) if wanted_status.is_none() => result_without_wait(response, Outcome::Deferred)?,
         (None, Some(goal)) => with_wait_outcome(wait(context, name, wanted_status, goal, following.timeout)?),
@@ -249,6 +256,28 @@ fn await_change(
         output.human.extend(undo::advice(before, &after).map(|command| format!("\nTo undo: {command}")));
     }
     Ok(output.warn(draft.warnings))
+}
+
+/// Whether a change that started no rollout also left all other settings as they were.
+fn is_repeated(before: &Workload, response: &Output) -> Result<bool, Failure> {
+    let after: Workload = read(&with_exact_spec(response.clone()))?;
+    // Equivalent containers may still differ in details, such as the host that pinned their images.
+    Ok(WorkloadSpec { containers: before.spec.containers.clone(), ..after.spec } == before.spec)
+}
+
+/// Builds the result of a deploy that changed nothing and has no rollout to follow. Like any other deploy, it is only
+/// done if the workload is running.
+fn await_unchanged(context: &Context, response: Output, following: &Following) -> Result<Output, Failure> {
+    let workload: Workload = read(&response)?;
+    let outcome = match workload.status.as_ref().map(|status| status.state) {
+        None | Some(WorkloadState::Running) => Outcome::Done,
+        Some(_) if following.detach => Outcome::Detached,
+        Some(WorkloadState::Stopping | WorkloadState::Stopped) => Outcome::Deferred,
+        Some(WorkloadState::Degraded | WorkloadState::Down | WorkloadState::Unknown) => {
+            return wait(context, &workload.name, None, Goal::Running, following.timeout).map(with_wait_outcome);
+        }
+    };
+    result_without_wait(response, outcome)
 }
 
 /// Combines the result of a finished rollout with the wait for the same command's change of nodes, replicas or mode,
@@ -305,7 +334,7 @@ fn nothing_to_change(context: &Context, page: Output, following: &Following) -> 
     let workload: Workload = read(&page)?;
     let warning = secrets::outdated_warning(context, &workload);
     let followed = Follower::new(context, following).follow(page.clone(), Subject::deploy(workload.as_of))?;
-    let output = followed.map_or_else(|| result_without_wait(page, Outcome::Done), Ok)?;
+    let output = followed.map_or_else(|| await_unchanged(context, page, following), Ok)?;
     Ok(Output { human: format!("nothing to change: {}", output.human), ..output }.warn(warning))
 }
 

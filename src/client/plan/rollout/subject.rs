@@ -51,6 +51,12 @@ impl Subject {
         Self { entry, command: Purpose::Wait }
     }
 
+    /// Whether this was created by [`Self::deploy`].
+    #[doc(hidden)]
+    pub const fn is_deploy(&self) -> bool {
+        matches!(self.command, Purpose::Deploy)
+    }
+
     /// Finds the rollout, and tracks that same rollout from then on.
     pub(super) fn find(&mut self, workload: &Workload) -> RolloutLookup {
         if workload.as_of < self.entry {
