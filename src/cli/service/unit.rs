@@ -254,6 +254,8 @@ WantedBy=multi-user.target
             "[Unit]
 Description=Postroad socket that starts a keeper for each replica
 PartOf={NODE}
+# This socket restarts with the node. After a few failed starts of the node, a limit would leave the socket stopped.
+StartLimitIntervalSec=0
 
 [Socket]
 ListenStream={KEEPER_SOCKET}
