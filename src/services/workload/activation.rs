@@ -10,12 +10,16 @@ use std::{
     io::{self, Read},
     os::{
         fd::OwnedFd,
-        unix::{ffi::OsStrExt, net::UnixStream as StdUnixStream},
+        unix::{
+            ffi::OsStrExt,
+            net::{UnixDatagram, UnixStream as StdUnixStream},
+        },
     },
     path::Path,
     process::Stdio,
 };
 
+use rustix::io::Errno;
 use tokio::{
     io::AsyncWriteExt,
     net::UnixStream,
@@ -27,6 +31,11 @@ use super::process::KEEPER;
 /// The environment variable that holds the socket's path. Both the node's unit and the keeper units set it.
 pub const SOCKET_VARIABLE: &str = "POSTROAD_KEEPER_SOCKET";
 
+/// The error for a socket unit that is stopped or has failed. systemd leaves the socket's file in place.
+pub(super) const SOCKET_STOPPED: &str = "the keeper socket is not listening";
+
+pub(super) const SOCKET_STOPPED_HINT: &str = "Run on that host: systemctl restart postroad-keeper.socket";
+
 /// The longest path that the kernel accepts.
 const PATH_BYTES_MAX: u64 = 4_096;
 
@@ -34,6 +43,26 @@ const PATH_BYTES_MAX: u64 = 4_096;
 /// node has an empty environment.
 pub fn is_configured() -> bool {
     env::var_os(SOCKET_VARIABLE).is_some()
+}
+
+/// Returns why this node could not start a keeper, without starting one.
+pub(super) fn find_obstacle() -> Option<String> {
+    socket_obstacle(Path::new(&env::var_os(SOCKET_VARIABLE)?))
+}
+
+fn socket_obstacle(socket: &Path) -> Option<String> {
+    // A connection would make systemd start a keeper, so the check uses a socket of the wrong type. The kernel rejects
+    // that with `EPROTOTYPE` if the path leads to an open socket, and with `ECONNREFUSED` if only the file is left.
+    let error = UnixDatagram::unbound().ok()?.connect(socket).err()?;
+    if Errno::from_io_error(&error) == Some(Errno::PROTOTYPE) {
+        return None;
+    }
+    match error.kind() {
+        // Without the keeper units, the node starts keepers itself.
+        io::ErrorKind::NotFound => None,
+        io::ErrorKind::ConnectionRefused => Some(format!("{SOCKET_STOPPED}. {SOCKET_STOPPED_HINT}")),
+        _ => Some(format!("could not connect to {}: {error}", socket.display())),
+    }
 }
 
 /// Starts a keeper in the replica directory. Returns the connection, and the child process if the node spawned it.
@@ -51,6 +80,9 @@ pub(super) async fn start_keeper(program: &Path, directory: &Path) -> io::Result
                 "systemd will not enforce the replica's limits or stop it cleanly, because {shown} does not exist. \
                  Reinstall the units with the same flags as before: postroad service install"
             ),
+            Err(error) if error.kind() == io::ErrorKind::ConnectionRefused => {
+                return Err(io::Error::other(SOCKET_STOPPED));
+            }
             Err(error) => return Err(io::Error::other(format!("could not connect to {shown}: {error}"))),
         }
     }
@@ -73,4 +105,29 @@ pub(super) fn enter_directory(node: &StdUnixStream) -> io::Result<()> {
     let bytes = node.take(PATH_BYTES_MAX).bytes();
     let path: Vec<u8> = bytes.take_while(|byte| !matches!(byte, Ok(0))).collect::<io::Result<_>>()?;
     env::set_current_dir(OsStr::from_bytes(&path))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::os::unix::net::UnixListener;
+
+    use super::*;
+
+    #[test]
+    fn stopped_socket_is_detected_without_starting_a_keeper() {
+        let directory = tempfile::tempdir().unwrap();
+        let socket = directory.path().join("keeper.socket");
+        assert_eq!(socket_obstacle(&socket), None, "the node starts keepers itself");
+
+        let listener = UnixListener::bind(&socket).unwrap();
+        listener.set_nonblocking(true).unwrap();
+        assert_eq!(socket_obstacle(&socket), None);
+        assert_eq!(listener.accept().unwrap_err().kind(), io::ErrorKind::WouldBlock);
+
+        // The kernel treats a plain file like the file of a closed socket. Closing the listener would be unreliable,
+        // because a process that another test is starting can briefly hold a copy of it.
+        let stopped = directory.path().join("stopped.socket");
+        std::fs::write(&stopped, "").unwrap();
+        assert_eq!(socket_obstacle(&stopped), Some(format!("{SOCKET_STOPPED}. {SOCKET_STOPPED_HINT}")));
+    }
 }

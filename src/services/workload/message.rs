@@ -22,7 +22,11 @@ use postroad_cluster::{
 use postroad_host::output::errors::Failure;
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
-use super::{enclosure::Enclosure, process::ProcessIdentity};
+use super::{
+    activation::{SOCKET_STOPPED, SOCKET_STOPPED_HINT},
+    enclosure::Enclosure,
+    process::ProcessIdentity,
+};
 pub use crate::deprecated::in_workload_message::*;
 
 /// The variable that tells a replica its epoch (AV-52).
@@ -308,6 +312,7 @@ impl StartError {
             }
             Self::NotExecuted { .. } => "Check the workload's command, and that the file exists and is executable",
             Self::NotContained { .. } => "Run the node as root, or allow what this host denied",
+            Self::NoKeeper { error } if error == SOCKET_STOPPED => SOCKET_STOPPED_HINT,
             Self::NoKeeper { .. } => "Check this host's memory, disk space and process limit",
             Self::NotSetUp { hint, .. } => hint,
         }

@@ -32,7 +32,7 @@ use postroad_host::output::errors::Failure;
 use tokio::sync::{mpsc, watch};
 
 use super::{
-    OWN_PROGRAM,
+    OWN_PROGRAM, activation,
     cgroup::Cgroup,
     command_streams,
     data::SystemData,
@@ -272,7 +272,8 @@ impl ReplicaRunner for SystemReplicaRunner {
 
     fn find_obstacle(&self, process: ProgramSpec) -> Pending<Option<String>> {
         let allowed = self.allowed_users.clone();
-        let find = move || prerequisites::find_obstacle(&process, allowed.as_deref());
+        let find =
+            move || activation::find_obstacle().or_else(|| prerequisites::find_obstacle(&process, allowed.as_deref()));
         Box::pin(async move { tokio::task::spawn_blocking(find).await.ok()? })
     }
 

@@ -98,3 +98,27 @@ fn restart_repairs_the_data_directory_without_changing_the_owners_of_workload_fi
     let stopped = host.run("systemctl stop postroad; ! postroad status 2>&1");
     assert!(stopped.contains("Start it: systemctl enable --now postroad"), "{stopped}");
 }
+
+#[test]
+fn node_starts_replicas_after_repeated_failed_starts() {
+    let Some(host) = Systemd::boot() else { return };
+    host.write("/etc/postroad/postroad.toml", 0o644, "[workload]\nrun = \"on\"\n");
+    host.write("/srv/api", 0o755, "#!/bin/sh\nexec sleep 600\n");
+    // The first six starts fail, which is one more than systemd's default limit allows within 10 s.
+    host.write("/srv/count", 0o755, "#!/bin/sh\necho >>/srv/starts\ntest $(wc -l </srv/starts) -gt 6\n");
+    let failing_starts = "[Service]\nExecStartPre=/srv/count\nRestartSec=100ms\n";
+    host.write("/etc/systemd/system/postroad.service.d/test.conf", 0o644, failing_starts);
+    host.run(&format!("postroad {INIT}; postroad service install"));
+    host.run("systemctl daemon-reload; systemctl start --no-block postroad");
+    host.until("postroad workload list");
+    host.run("systemctl is-active postroad-keeper.socket");
+    host.run("postroad workload add api --run /srv/api --on ams-1 --mode available");
+    host.until(RUNS);
+
+    // The node reports a socket that was stopped for any other reason, and its hint fixes the problem.
+    host.run("systemctl stop postroad-keeper.socket; postroad workload stop api");
+    host.run("timeout 5 postroad workload start api || true");
+    host.until("postroad --json workload show api | grep 'systemctl restart postroad-keeper.socket'");
+    host.run("systemctl restart postroad-keeper.socket");
+    host.until(RUNS);
+}

@@ -47,7 +47,7 @@ use self::{
     seal::Originals,
 };
 use crate::workload::{
-    cgroup,
+    activation, cgroup,
     message::{ContainerRecord, ReplicaEnd, StartError},
     process::OWN_PROGRAM,
     replicas::{RESPONSE_TIMEOUT, Replicas, RunningReplica},
@@ -114,7 +114,7 @@ fn own_obstacle() -> Option<(String, &'static str)> {
 
 impl Fence for SystemFence {
     fn obstacle(&self) -> Option<String> {
-        own_obstacle().map(|(error, hint)| format!("{error}. {hint}"))
+        own_obstacle().map(|(error, hint)| format!("{error}. {hint}")).or_else(activation::find_obstacle)
     }
 
     fn open(&self, start: FenceStart) -> OpenFuture {
