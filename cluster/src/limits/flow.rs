@@ -109,8 +109,8 @@ pub const OPEN_FRAME_BYTES_MAX: usize = 4 << 10;
 /// Timeout for connecting to a link's target.
 pub const TARGET_CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// How long a connection attempt to a link's target counts as recent. A target is tested only when an application
-/// connects, so a problem is reported for this long after the last attempt.
+/// How long a successful connection to a link's target counts as recent. Without a recent success, a single failed
+/// connection is reported as a problem.
 pub const TARGET_RECENT: Duration = Duration::from_mins(2);
 
 /// Number of consecutive failed connections after which a recently reachable target is considered failing.

@@ -1,7 +1,8 @@
 //! Passive health checks for link targets, based on the connections that applications make.
 //!
 //! Targets are never probed actively, because a database counts a connection without a login as an error, and blocks a
-//! host after too many.
+//! host after too many. A failing target therefore stays failing until a connection succeeds. The absence of new
+//! failures proves nothing, because clients may have stopped trying.
 
 use std::collections::BTreeMap;
 
@@ -14,7 +15,7 @@ use crate::{
     printable::shortened,
 };
 
-/// A target whose recent connections have failed.
+/// A target whose latest connections have failed.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TargetFailure {
     /// The generation of the route to the target.
@@ -42,7 +43,6 @@ struct Target {
 struct Failures {
     count: u64,
     first: MonotonicTime,
-    last: MonotonicTime,
     reason: String,
 }
 
@@ -52,7 +52,7 @@ fn is_recent(at: MonotonicTime, now: MonotonicTime) -> bool {
 
 impl Target {
     fn failing(&self, now: MonotonicTime) -> Option<&Failures> {
-        let failed = self.failed.as_ref().filter(|failed| is_recent(failed.last, now))?;
+        let failed = self.failed.as_ref()?;
         let was_reached = self.reached.is_some_and(|at| is_recent(at, now));
         (failed.count >= TARGET_FAILURES_MIN || !was_reached).then_some(failed)
     }
@@ -68,10 +68,10 @@ impl TargetHealth {
             *target = untried();
         }
         let was_failing = target.failing(now).is_some();
-        let before = target.failed.take().filter(|failed| is_recent(failed.last, now));
+        let before = target.failed.take();
         if let Some(reason) = failure {
             let (count, first) = before.map_or((1, now), |before| (before.count + 1, before.first));
-            target.failed = Some(Failures { count, first, last: now, reason: shortened(reason, REASON_BYTES_MAX) });
+            target.failed = Some(Failures { count, first, reason: shortened(reason, REASON_BYTES_MAX) });
         } else {
             target.reached = Some(now);
         }
@@ -86,7 +86,7 @@ impl TargetHealth {
     /// The targets that are currently failing.
     pub fn failing(&self, now: MonotonicTime) -> impl Iterator<Item = (LinkId, TargetFailure)> {
         self.0.iter().filter_map(move |(link, target)| {
-            let Failures { count, first, reason, .. } = target.failing(now)?;
+            let Failures { count, first, reason } = target.failing(now)?;
             let generation = target.generation;
             let seconds = now.duration_since(*first).as_secs();
             Some((*link, TargetFailure { generation, connections: *count, seconds, reason: reason.clone() }))
@@ -118,7 +118,7 @@ mod tests {
     }
 
     #[test]
-    fn target_is_failing_while_no_recent_connection_succeeds() {
+    fn target_is_failing_until_a_connection_succeeds() {
         for (history, expected) in [
             ("+", None),
             ("-", Some(1)),
@@ -126,8 +126,11 @@ mod tests {
             ("+---", Some(3)),
             ("+.-", Some(1)),
             ("----+", None),
-            ("----.", None),
-            ("----.-", Some(1)),
+            ("----.", Some(4)),
+            ("+---..", Some(3)),
+            ("+-.", Some(1)),
+            ("----.-", Some(5)),
+            ("----.+", None),
             ("+>-", Some(1)),
         ] {
             assert_eq!(failed(history), expected, "{history}");

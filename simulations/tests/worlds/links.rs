@@ -109,7 +109,7 @@ fn target_problem(status: &Status) -> Option<String> {
 }
 
 #[test]
-fn unreachable_target_is_reported_until_failures_are_outdated() {
+fn unreachable_target_is_reported_until_a_connection_succeeds() {
     run(|| async {
         let mut fleet = Fleet::new(313, PathCondition::default(), 1).await;
         let fail = async |fleet: &Fleet| {
@@ -130,8 +130,14 @@ fn unreachable_target_is_reported_until_failures_are_outdated() {
 
         fleet.target_stops();
         assert!(fail(&fleet).await.iter().all(|message| message.contains("nothing listens")));
-        tokio::time::sleep(TARGET_RECENT).await;
-        assert_eq!([fleet.fleet_status(), fleet.status(fleet.db)].map(|status| target_problem(&status)), [None, None]);
+        let problems = || [fleet.fleet_status(), fleet.status(fleet.db)].map(|status| target_problem(&status));
+        tokio::time::sleep(2 * TARGET_RECENT).await;
+        assert!(problems().iter().all(Option::is_some), "the target is still down");
+
+        let target = listen(&fleet.world, fleet.db, FAR_PORT);
+        let _flow = open(&fleet, fleet.web, async { target.accept().await.unwrap() }).await;
+        tokio::time::sleep(seconds(6)).await;
+        assert_eq!(problems(), [None, None]);
     });
 }
 

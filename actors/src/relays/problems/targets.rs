@@ -26,7 +26,10 @@ pub(super) fn find(status: &Status, input: &StatusInput<'_>, collector: &mut Pro
         } else {
             format!("Check that the target is running and reachable from {node}")
         };
-        let hint = format!("{advice}. If its address is wrong: postroad link retarget {link} --to HOST:PORT");
+        let hint = format!(
+            "{advice}. This clears after the next successful connection on the link. If the target's address is wrong: \
+             postroad link retarget {link} --to HOST:PORT"
+        );
         let began = input.now.before(Duration::from_secs(failure.seconds.min(input.now.0 / 1_000)));
         let kind = immediate(Severity::Failing, "LINK_TARGET_UNREACHABLE").since(began);
         let subject = format!("link {link}");
