@@ -42,7 +42,6 @@ needed=(
     'shellcheck shellcheck'
     'pyflakes3 pyflakes3'
     '/usr/bin/mypy mypy'
-    'eslint eslint'
     'promtool prometheus'
     'dockerd docker.io'
     'iptables iptables'
@@ -197,4 +196,15 @@ provide_cargo_deny() {
     else
         CARGO_PROFILE_DEV_DEBUG=0 cargo install cargo-deny --debug --locked --version 0.20.2
     fi
+}
+
+# Uses the machine's Node.js. .ci/eslint/package.json specifies the required version.
+provide_eslint() {
+    if [ .ci/eslint/node_modules/.package-lock.json -nt .ci/eslint/package-lock.json ]; then
+        return
+    elif ! command -v npm >/dev/null; then
+        echo "npm is missing; install Node.js 26 or later" >&2
+        exit 1
+    fi
+    npm ci --prefix .ci/eslint --ignore-scripts --silent
 }

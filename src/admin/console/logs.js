@@ -46,7 +46,7 @@ async function readLog(log, parameters, signal, onEvents) {
     if (!response.ok) return formatFailure(await readFailure(response));
     await readEvents(response, (events) => { if (events.length && !signal.aborted) onEvents(events); });
     return null;
-  } catch (error) {
+  } catch {
     return "The console is not responding.";
   }
 }

@@ -50,7 +50,7 @@ async function findOperator() {
 async function identify() {
   try {
     operator = await findOperator();
-  } catch (error) {
+  } catch {
     // The header already shows that the node is not responding.
     return;
   }
@@ -64,7 +64,7 @@ async function readFailure(response) {
   const text = await response.text();
   try {
     return JSON.parse(text).error;
-  } catch (error) {
+  } catch {
     return { code: String(response.status), message: text };
   }
 }
@@ -122,7 +122,7 @@ async function openForm(address) {
     // Keep the focus off the submit button, so that a stray key press cannot confirm data loss.
     const first = form.querySelector(".inputs :is(input:not([type=hidden]), select)");
     (first || form.querySelector("[value=close]")).focus();
-  } catch (error) {
+  } catch {
     // The form's standalone page shows the error.
     location.href = address;
   }
@@ -172,7 +172,7 @@ async function copyCommand(button) {
   try {
     await navigator.clipboard.writeText(code.textContent);
     setLabel("Copied");
-  } catch (error) {
+  } catch {
     // The browser denied access to the clipboard.
     getSelection().selectAllChildren(code);
     setLabel("Press Ctrl+C");
@@ -351,7 +351,7 @@ async function fillFragment(part, signal) {
     // This markup is trusted, because the console rendered it like the rest of the page.
     if (response.ok) part.replaceChildren(...(await parsePage(response)).body.childNodes);
     else part.replaceChildren(formatFailure(await readFailure(response)));
-  } catch (error) {
+  } catch {
     if (!signal.aborted) part.replaceChildren("The console is not responding.");
   }
 }

@@ -142,7 +142,7 @@ async function go(address, push) {
     lastUpdate = Date.now();
     show(fresh.innerHTML);
     follow();
-  } catch (error) {
+  } catch {
     if (own === newest) location.href = address;
   }
 }
