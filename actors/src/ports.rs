@@ -247,7 +247,7 @@ impl FlooredClock {
                 ahead_max.saturating_sub((latest.since(sent_at).as_millis() as u64).try_into().unwrap_or(i64::MAX));
             // The last measurement is kept if it lies in the possible range, and otherwise moves to the nearer bound.
             let narrowed = |ahead: i64| Some(ahead.clamp(ahead_min, ahead_max));
-            let _ = measured.fetch_update(Ordering::Relaxed, Ordering::Relaxed, narrowed);
+            let _ = measured.try_update(Ordering::Relaxed, Ordering::Relaxed, narrowed);
         }
     }
 

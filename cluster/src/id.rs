@@ -48,25 +48,52 @@ macro_rules! number_id {
     };
 }
 
-number_id!(/// A node's ID, which is also its Raft ID. The log assigns it and never reuses it.
-    NodeId, "n");
-number_id!(/// A link.
-    LinkId, "link-");
-number_id!(/// A circuit between two nodes. The dialing node chooses the ID.
-    CircuitId, "circuit-");
-number_id!(/// A tunnel, chosen by the consumer node; unique within its pair of nodes.
-    TunnelId, "tunnel-");
-number_id!(/// A one-time join token, by the first bytes of its secret's hash.
-    TokenId, "token-");
-number_id!(/// The version counter of a session, an endpoint or a path. A higher value supersedes a lower one.
-    Generation, "g");
-number_id!(/// A version of a snapshot: the index of the committed entry that made it.
-    Version, "v");
-number_id!(/// The key of one version of a secret. The number is random, so it says nothing about key or value.
-    SecretKeyId, "key-");
-number_id!(/// A service and port that one of a workload's addresses refers to.
+number_id!(
+    /// A node's ID, which is also its Raft ID. The log assigns it and never reuses it.
+    NodeId,
+    "n"
+);
+number_id!(
+    /// A link.
+    LinkId,
+    "link-"
+);
+number_id!(
+    /// A circuit between two nodes. The dialing node chooses the ID.
+    CircuitId,
+    "circuit-"
+);
+number_id!(
+    /// A tunnel, chosen by the consumer node; unique within its pair of nodes.
+    TunnelId,
+    "tunnel-"
+);
+number_id!(
+    /// A one-time join token, by the first bytes of its secret's hash.
+    TokenId,
+    "token-"
+);
+number_id!(
+    /// The version counter of a session, an endpoint or a path. A higher value supersedes a lower one.
+    Generation,
+    "g"
+);
+number_id!(
+    /// A version of a snapshot: the index of the committed entry that made it.
+    Version,
+    "v"
+);
+number_id!(
+    /// The key of one version of a secret. The number is random, so it says nothing about key or value.
+    SecretKeyId,
+    "key-"
+);
+number_id!(
+    /// A service and port that one of a workload's addresses refers to.
     #[doc(hidden)]
-    BackendId, "backend-");
+    BackendId,
+    "backend-"
+);
 
 impl BackendId {
     /// The workload's own service and port.

@@ -24,6 +24,7 @@ use postroad_cluster::{
     id::Version,
 };
 use postroad_test_support::{again, hosts::WAIT_TIMEOUT, mariadb, ports, postgres, wait::eventually};
+use postroad_transport::tls::crypto_provider;
 use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, DnType, IsCa, KeyPair};
 use rustix::process::{Pid, Signal, kill_process};
 use time::OffsetDateTime;
@@ -33,7 +34,7 @@ use tokio::{
 };
 use tokio_rustls::{
     TlsAcceptor,
-    rustls::{HandshakeKind, ServerConfig, crypto::ring::default_provider, pki_types::PrivateKeyDer},
+    rustls::{HandshakeKind, ServerConfig, pki_types::PrivateKeyDer},
 };
 
 /// The probe timeout. A successful probe finishes in this time even on a loaded machine.
@@ -189,7 +190,7 @@ fn certified(authority: &Authority, name: &str, days: i64, protocol: &str) -> Se
     params.not_after = OffsetDateTime::now_utc() + time::Duration::days(days);
     let certificate = params.signed_by(&key, authority).unwrap().der().clone();
     let private = PrivateKeyDer::try_from(key.serialize_der()).unwrap();
-    let builder = ServerConfig::builder_with_provider(Arc::new(default_provider()));
+    let builder = ServerConfig::builder_with_provider(Arc::new(crypto_provider()));
     let builder = builder.with_safe_default_protocol_versions().unwrap().with_no_client_auth();
     let mut config = builder.with_single_cert(vec![certificate], private).unwrap();
     config.alpn_protocols = vec![protocol.as_bytes().to_vec()];

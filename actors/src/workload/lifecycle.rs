@@ -116,7 +116,7 @@ impl Workloads {
 
     /// Handles changes to a project's services while its replica keeps running.
     async fn follow_services(&self, workload: &Name, watched: &RunningReplica) -> Infallible {
-        let Some(containers) = watched.handle.containers() else { return pending().await };
+        let Some(containers) = watched.handle.containers() else { pending::<!>().await };
         loop {
             let news = containers.news().await;
             let present =

@@ -145,9 +145,13 @@ impl Consensus {
             terms: Arc::clone(&terms),
             reversions: Arc::clone(&reversions),
         };
-        let raft = Raft::new(me.0, Arc::new(config), peers, log.clone(), state_machine.clone())
-            .await
-            .map_err(|fatal| ConsensusError::Corrupt { found: stop_reason(&fatal) })?;
+        let raft =
+            Raft::new(me.0, Arc::new(config), peers, log.clone(), state_machine.clone()).await.map_err(|error| {
+                match error {
+                    RaftError::Fatal(fatal) => ConsensusError::Corrupt { found: stop_reason(&fatal) },
+                    RaftError::APIError(error) => ConsensusError::Options { found: error.to_string() },
+                }
+            })?;
         let (sender, leadership) = watch::channel(Leadership::default());
         let member = Arc::new_cyclic(|member: &Weak<Member>| Member {
             me,

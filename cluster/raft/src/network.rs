@@ -14,7 +14,7 @@ use openraft::{
     error::{NetworkError, RPCError, ReplicationClosed, StreamingError, Unreachable},
     network::RPCOption,
     raft::{
-        AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, TransferLeaderError, TransferLeaderRequest,
+        AppendEntriesRequest, AppendError, AppendResult, SnapshotResponse, TransferLeaderError, TransferLeaderRequest,
         TransferLeaderResponse, VoteRequest, VoteResponse,
     },
 };
@@ -192,7 +192,7 @@ impl RaftNetworkV2<Types> for MemberClient {
         &mut self,
         request: AppendEntriesRequest<Types>,
         option: RPCOption,
-    ) -> Result<AppendEntriesResponse<Types>, RPCError<Types>> {
+    ) -> Result<AppendResult<Types>, RPCError<Types>> {
         let message = RaftRequest::Append {
             vote: types::vote_record(&request.vote),
             previous: types::optional_log_position(request.prev_log_id.as_ref()),
@@ -201,23 +201,22 @@ impl RaftNetworkV2<Types> for MemberClient {
         };
         // A heartbeat is useless once the next one is due, but entries may need more time on a slow link.
         let deadline = if request.entries.is_empty() { option.soft_ttl() } else { option.hard_ttl() * 4 };
-        let previous = request.prev_log_id.as_ref().map(|id| id.index);
-        match self.send_request(&message, deadline).await? {
-            RaftResponse::Appended => {
-                let last = request.entries.last().map(|entry| entry.log_id.index);
-                self.acknowledged = self.acknowledged.max(last.or(previous));
-                Ok(AppendEntriesResponse::Success)
+        match (self.send_request(&message, deadline).await?, request.prev_log_id) {
+            (RaftResponse::Appended, previous) => {
+                let last = request.entries.last().map(|entry| entry.log_id).or(previous);
+                self.acknowledged = self.acknowledged.max(last.map(|last| last.index));
+                Ok(Ok(last))
             }
-            RaftResponse::Conflict if previous.is_some() => {
-                if previous <= self.acknowledged {
+            (RaftResponse::Conflict, Some(previous)) => {
+                if Some(previous.index) <= self.acknowledged {
                     tracing::warn!(node = %self.to, "a control node lost entries that it had acknowledged");
                     self.peers.reversions.lock().insert(self.to, Instant::now());
                     self.acknowledged = None;
                 }
-                Ok(AppendEntriesResponse::Conflict)
+                Ok(Err(AppendError::Conflict { log_id: previous, hint: None }))
             }
-            RaftResponse::Newer { vote } => {
-                Ok(AppendEntriesResponse::HigherVote(self.check_newer_vote(&request.vote, vote)?))
+            (RaftResponse::Newer { vote }, _) => {
+                Ok(Err(AppendError::HigherVote(self.check_newer_vote(&request.vote, vote)?)))
             }
             _ => Err(unexpected(self.to).into()),
         }
@@ -229,9 +228,10 @@ impl RaftNetworkV2<Types> for MemberClient {
         option: RPCOption,
     ) -> Result<VoteResponse<Types>, RPCError<Types>> {
         let vote = types::vote_record(&request.vote);
-        self.peers.terms.candidate(vote.term, vote.node, request.leadership_transfer);
+        let handed_over = request.leadership_transfer_from.is_some();
+        self.peers.terms.candidate(vote.term, vote.node, handed_over);
         let last = types::optional_log_position(request.last_log_id.as_ref());
-        let message = RaftRequest::Vote { vote, last, handed_over: request.leadership_transfer };
+        let message = RaftRequest::Vote { vote, last, handed_over };
         let response = self.send_request(&message, option.soft_ttl()).await?;
         self.voted(&response)
     }

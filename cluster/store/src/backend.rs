@@ -10,7 +10,7 @@ use std::{
     },
 };
 
-use redb::StorageBackend;
+use redb::{BackendError, StorageBackend};
 
 pub(crate) use self::backlog::BackloggedFile;
 use crate::{disk::DiskFile, error::StoreError};
@@ -97,37 +97,38 @@ impl Backend {
         self.file.sync().inspect_err(|error| drop(self.latch.close(StoreError::sync(self.latch.file(), "sync", error))))
     }
 
-    fn run<T>(&self, tried: &'static str, act: impl FnOnce(&dyn DiskFile) -> io::Result<T>) -> io::Result<T> {
+    fn run<T>(&self, tried: &'static str, act: impl FnOnce(&dyn DiskFile) -> io::Result<T>) -> Result<T, BackendError> {
         self.latch.check().map_err(io::Error::other)?;
-        act(&*self.file).inspect_err(|error| drop(self.latch.close(StoreError::disk(self.latch.file(), tried, error))))
+        let close = |error: &io::Error| drop(self.latch.close(StoreError::disk(self.latch.file(), tried, error)));
+        Ok(act(&*self.file).inspect_err(close)?)
     }
 }
 
 impl StorageBackend for Backend {
-    fn len(&self) -> io::Result<u64> {
+    fn len(&self) -> Result<u64, BackendError> {
         self.run("read the length", |file| Ok(file.len()?.saturating_sub(HEADER_BYTES)))
     }
 
-    fn read(&self, offset: u64, out: &mut [u8]) -> io::Result<()> {
+    fn read(&self, offset: u64, out: &mut [u8]) -> Result<(), BackendError> {
         self.run("read", |file| file.read(offset + HEADER_BYTES, out))
     }
 
-    fn set_len(&self, len: u64) -> io::Result<()> {
+    fn set_len(&self, len: u64) -> Result<(), BackendError> {
         self.was_resized.store(true, Ordering::Relaxed);
         self.run("change the length", |file| file.set_len(len + HEADER_BYTES))
     }
 
-    fn sync_data(&self) -> io::Result<()> {
+    fn sync_data(&self) -> Result<(), BackendError> {
         // redb syncs a grown file while it holds a lock that every read needs, so a stalled disk would block actors.
         // That sync only makes the new length durable before redb's header refers to it, and can wait until then.
         if self.was_resized.swap(false, Ordering::Relaxed) {
             self.needs_sync.store(true, Ordering::Relaxed);
             return Ok(());
         }
-        self.sync_now()
+        Ok(self.sync_now()?)
     }
 
-    fn write(&self, offset: u64, data: &[u8]) -> io::Result<()> {
+    fn write(&self, offset: u64, data: &[u8]) -> Result<(), BackendError> {
         self.was_resized.store(false, Ordering::Relaxed);
         if offset == 0 && self.needs_sync.load(Ordering::Relaxed) {
             self.sync_now()?;

@@ -420,10 +420,10 @@ fn apply(transaction: &WriteTransaction, operation: &Operation) -> Result<(), re
             transaction.open_table(METADATA)?.insert(VOTE, vote.as_slice())?;
         }
         Operation::Truncate(index) => {
-            transaction.open_table(ENTRIES)?.retain_in::<u64, _>(*index.., |_, _| false)?;
+            transaction.open_table(ENTRIES)?.retain_in(*index.., |_, _| false)?;
         }
         Operation::Purge(index, marker) => {
-            transaction.open_table(ENTRIES)?.retain_in::<u64, _>(..=*index, |_, _| false)?;
+            transaction.open_table(ENTRIES)?.retain_in(..=*index, |_, _| false)?;
             let value = [index.to_le_bytes().as_slice(), marker].concat();
             transaction.open_table(METADATA)?.insert(PURGED, value.as_slice())?;
         }

@@ -157,7 +157,8 @@ enum Corruption {
 }
 
 fn read_snapshot(view: &ReadTransaction) -> Result<Option<Result<Stored, Corruption>>, redb::Error> {
-    let Some(head) = view.open_table(HEADS)?.get(NEWEST)? else { return Ok(None) };
+    let heads = view.open_table(HEADS)?;
+    let Some(head) = heads.get(NEWEST)? else { return Ok(None) };
     let Some((length, meta)) = head.value().split_first_chunk::<LENGTH_BYTES>() else {
         return Ok(Some(Err(Corruption::ShortHead)));
     };

@@ -103,9 +103,8 @@ impl Wake for Wakeup {
     }
 
     fn wake_by_ref(self: &Arc<Self>) {
-        let again = self
-            .state
-            .fetch_update(Ordering::AcqRel, Ordering::Acquire, |state| (state != ASLEEP).then_some(RUNS_AGAIN));
+        let again =
+            self.state.try_update(Ordering::AcqRel, Ordering::Acquire, |state| (state != ASLEEP).then_some(RUNS_AGAIN));
         if again.is_err() {
             let task = self.task.lock().unwrap_or_else(PoisonError::into_inner).clone();
             if let Some(task) = task {

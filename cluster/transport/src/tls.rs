@@ -42,13 +42,23 @@ pub(crate) fn take<T>(slot: &VerifierOutput<T>) -> Option<T> {
 /// instead.
 pub(crate) const SERVER_NAME: &str = "postroad.internal";
 
+/// Returns the cryptography for all of Postroad's TLS connections.
+#[doc(hidden)]
+#[expect(
+    deprecated,
+    reason = "ring has no post-quantum key exchange, but it is the only cryptography library that we link"
+)]
+pub fn crypto_provider() -> CryptoProvider {
+    ring::default_provider()
+}
+
 /// Offers a single cipher suite and key exchange, so there is less to negotiate and all handshakes have the same
 /// length.
 fn provider() -> Arc<CryptoProvider> {
     Arc::new(CryptoProvider {
         cipher_suites: vec![ring::cipher_suite::TLS13_AES_128_GCM_SHA256],
         kx_groups: vec![ring::kx_group::X25519],
-        ..ring::default_provider()
+        ..crypto_provider()
     })
 }
 

@@ -70,10 +70,18 @@ macro_rules! hex_bytes {
 
 pub(crate) use hex_bytes;
 
-hex_bytes!(/// An Ed25519 public key.
-    PublicKey, 32, "public key");
-hex_bytes!(/// The SHA-256 of an authority's certificate. A joining node checks it before trusting anything.
-    Fingerprint, 32, "fingerprint");
+hex_bytes!(
+    /// An Ed25519 public key.
+    PublicKey,
+    32,
+    "public key"
+);
+hex_bytes!(
+    /// The SHA-256 of an authority's certificate. A joining node checks it before trusting anything.
+    Fingerprint,
+    32,
+    "fingerprint"
+);
 
 impl Fingerprint {
     /// The fingerprint of a certificate in DER.

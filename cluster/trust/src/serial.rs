@@ -9,8 +9,12 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer, de::Error as _};
 
 use crate::{TrustError, key::hex_bytes};
 
-hex_bytes!(/// The serial number of a certificate, chosen at random by its issuer.
-    Serial, 16, "serial number");
+hex_bytes!(
+    /// The serial number of a certificate, chosen at random by its issuer.
+    Serial,
+    16,
+    "serial number"
+);
 
 impl Serial {
     /// Creates a random serial number. Its first byte is 0x40 to 0x7f, so that its DER encoding has a fixed length.

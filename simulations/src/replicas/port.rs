@@ -11,7 +11,7 @@ use super::{SimProgram, SimReplica, SimReplicaRunner, lock, program, visit::Arri
 impl SimReplicaRunner {
     /// Serves the program's port. Dropping the future closes the port and all of its connections.
     pub(super) async fn serve(self, workload: Name, replica: SimReplica, program: SimProgram) -> Infallible {
-        let Some(port) = program.port else { return pending().await };
+        let Some(port) = program.port else { pending::<!>().await };
         let body = format!("{} {}", program.version, self.host.0);
         // Connections survive a reload of the node.
         let mut connections = JoinSet::new();

@@ -287,7 +287,7 @@ pub fn serve(path: &Path, node: Arc<NodeHandle>, stop: StopSignal, acts: bool) -
     let problems = async move {
         let mut ticks = tokio::time::interval(OBSERVATION_INTERVAL);
         let mut recent = RecentProblems::default();
-        for count in 0_u64.. {
+        for count in 0..=u64::MAX {
             ticks.tick().await;
             let followed = observer.control().group().filter(|group| !group.is_leader());
             let is_costly = followed.is_some_and(|group| group.state().nodes.len() > SMALL_FLEET_MAX);

@@ -71,7 +71,7 @@ fn open_local(context: &Context) -> Result<Output, Failure> {
         return Ok(output);
     }
     // Print the URL first, because the browser may be slow to start.
-    print(&Ok(output), false);
+    let _ = print(&Ok(output), false);
     context.block_on(async {
         browser::open(&operator_url).await;
         Ok(Output::default())
@@ -116,7 +116,7 @@ async fn serve_remote(context: &Context, hosts: &Hosts) -> Result<Output, Failur
     let operator_url = format!("{own_url}/#key={key}");
     let human =
         format!("Console for {target}: {operator_url}\nAnyone with this URL can act as you until you press Ctrl-C.");
-    print(&Ok(Output::new(json!({ "url": url, "operator_url": operator_url }), human)), context.global.json);
+    let _ = print(&Ok(Output::new(json!({ "url": url, "operator_url": operator_url }), human)), context.global.json);
     if !context.global.json {
         tokio::spawn(async move { browser::open(&operator_url).await });
     }

@@ -9,10 +9,11 @@ use std::{
 };
 
 use postroad_runtime::locks::{read, write};
+use postroad_transport::tls::crypto_provider;
 use tokio::time::timeout;
 pub use tokio_rustls::TlsAcceptor;
 use tokio_rustls::rustls::{
-    Error, InconsistentKeys, ServerConfig, crypto,
+    Error, InconsistentKeys, ServerConfig,
     pki_types::{CertificateDer, PrivateKeyDer, pem::PemObject as _},
     server::{ClientHello, ResolvesServerCert},
     sign,
@@ -107,7 +108,7 @@ impl CertificateFiles {
             let message = format!("other users can read {} and could impersonate this host", key.display());
             return Err(Failure::refused(self.exposed, message).hint(format!("Run: chmod 600 {}", quoted_path(key))));
         }
-        let signer = crypto::ring::default_provider().key_provider.load_private_key(private).map_err(|_| {
+        let signer = crypto_provider().key_provider.load_private_key(private).map_err(|_| {
             wrong(key, &"the key must be RSA with 2,048 to 4,096 bits, ECDSA with P-256 or P-384, or Ed25519")
         })?;
         let certified_key = CertifiedKey::new(chain, signer);
@@ -140,7 +141,7 @@ pub fn from_pem(pem: &[u8]) -> Result<Arc<CertifiedKey>, String> {
     let (Ok(chain), Ok(private)) = (chain, PrivateKeyDer::from_pem_slice(pem)) else {
         return Err("the PEM data is corrupt".to_owned());
     };
-    let key = CertifiedKey::from_der(chain, private, &crypto::ring::default_provider());
+    let key = CertifiedKey::from_der(chain, private, &crypto_provider());
     key.map(Arc::new).map_err(|error| error.to_string())
 }
 
@@ -151,7 +152,7 @@ pub fn from_pem(pem: &[u8]) -> Result<Arc<CertifiedKey>, String> {
 #[doc(hidden)]
 pub fn from_der(certificate: Vec<u8>, key: Vec<u8>) -> Result<Arc<CertifiedKey>, Error> {
     let key = PrivateKeyDer::Pkcs8(key.into());
-    CertifiedKey::from_der(vec![certificate.into()], key, &crypto::ring::default_provider()).map(Arc::new)
+    CertifiedKey::from_der(vec![certificate.into()], key, &crypto_provider()).map(Arc::new)
 }
 
 /// Whether the path is a named pipe. Every read of such a pipe would block a thread that forwards packets. The pipe
@@ -240,7 +241,7 @@ pub fn acceptor(
     protocols: &[&str],
     choose: impl Fn(Option<&str>) -> Option<Arc<CertifiedKey>> + Send + Sync + 'static,
 ) -> Result<TlsAcceptor, Error> {
-    let builder = ServerConfig::builder_with_provider(Arc::new(crypto::ring::default_provider()));
+    let builder = ServerConfig::builder_with_provider(Arc::new(crypto_provider()));
     let builder = builder.with_safe_default_protocol_versions()?.with_no_client_auth();
     let mut config = builder.with_cert_resolver(Arc::new(Resolver(choose)));
     config.alpn_protocols = protocols.iter().map(|name| name.as_bytes().to_vec()).collect();

@@ -2,8 +2,9 @@
 
 use std::{error::Error, io, iter, sync::Arc, time::Duration};
 
+use postroad_transport::tls::crypto_provider;
 pub use reqwest::{Client, ClientBuilder, Method, Response, StatusCode, Url};
-use tokio_rustls::rustls::{ClientConfig, RootCertStore, crypto, pki_types::CertificateDer};
+use tokio_rustls::rustls::{ClientConfig, RootCertStore, pki_types::CertificateDer};
 
 use super::{
     dial::{NO_ANSWER, tls},
@@ -34,7 +35,7 @@ pub fn trusting(roots: &[Vec<u8>]) -> Result<ClientConfig, String> {
         let added = store.add(CertificateDer::from(root.as_slice()));
         added.map_err(|error| format!("could not read a root certificate: {error}"))?;
     }
-    let builder = ClientConfig::builder_with_provider(Arc::new(crypto::ring::default_provider()));
+    let builder = ClientConfig::builder_with_provider(Arc::new(crypto_provider()));
     let builder = builder.with_safe_default_protocol_versions().map_err(|error| error.to_string())?;
     Ok(builder.with_root_certificates(store).with_no_client_auth())
 }

@@ -156,7 +156,11 @@ impl PortSlots {
 
     /// Counts a connection as served or, failing that, as surplus. Returns `None` if both limits are reached.
     pub(super) fn acquire(&self, peer: IpAddr, is_proxy: bool) -> Option<ConnectionSlot> {
-        while LISTED.load(Ordering::Relaxed) >= self.listed_max && self.evict(Table::oldest_idle) {}
+        while LISTED.load(Ordering::Relaxed) >= self.listed_max {
+            if !self.evict(Table::oldest_idle) {
+                break;
+            }
+        }
         loop {
             if let Some(permit) = self.served.acquire(peer, is_proxy) {
                 return Some(ConnectionSlot::new(permit, None));

@@ -4,7 +4,7 @@
 use std::{fs::File, io::Seek as _};
 
 use data_encoding::BASE64;
-use minisign::{KeyPair, PublicKey, SecretKey, SecretKeyBox, SignatureBox};
+use minisign::{KeyAlgorithm, KeyPair, PublicKey, SecretKey, SecretKeyBox, SignatureBox};
 use postroad_cluster::{
     archive::unknown_key,
     refusal::{Refusal, code},
@@ -120,10 +120,12 @@ impl NewKey {
     /// # Errors
     /// Fails if the system's random number generator is unavailable.
     pub fn generate(passphrase: Option<String>) -> Result<Self, String> {
+        // Earlier releases and minisign 0.12 can verify only Ed25519 signatures.
+        let algorithm = KeyAlgorithm::Ed25519;
         let generate = || -> minisign::Result<Self> {
             let KeyPair { pk, sk } = match passphrase {
-                Some(passphrase) => KeyPair::generate_encrypted_keypair(Some(passphrase))?,
-                None => KeyPair::generate_unencrypted_keypair()?,
+                Some(passphrase) => KeyPair::generate_encrypted_keypair(algorithm, Some(passphrase))?,
+                None => KeyPair::generate_unencrypted_keypair(algorithm)?,
             };
             Ok(Self {
                 secret_file: sk.to_box(Some("secret key for releases of postroad"))?.into_string(),

@@ -246,7 +246,7 @@ fn exec(
     close(io::stdin().as_raw_fd())?;
     let _stdin = input.map_or_else(|| open("/dev/null", OFlags::RDONLY, Mode::empty()), dup)?;
     signals::unblock_all()?;
-    Ok(execve(&words[0], &words, &variables)?)
+    execve(&words[0], &words, &variables).map_err(io::Error::from)
 }
 
 /// The entry point of the helper that executes the program. It returns only on failure.

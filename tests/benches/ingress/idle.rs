@@ -15,6 +15,7 @@ use postroad_test_support::{
     },
     hosts::WAIT_TIMEOUT,
 };
+use postroad_transport::tls::crypto_provider;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use serde_json::{Map, json};
 use tokio_rustls::rustls::{ClientConfig, ClientConnection, RootCertStore, StreamOwned, crypto::ring};
@@ -73,7 +74,7 @@ fn connect(tool: &Tool, tls: Option<&Arc<ClientConfig>>, request: &[u8]) -> io::
 fn tls_config(site: &ComparedSite, protocol: &str) -> Arc<ClientConfig> {
     let mut roots = RootCertStore::empty();
     roots.add(site.certificate.clone()).expect("the generated certificate should be valid");
-    let builder = ClientConfig::builder_with_provider(ring::default_provider().into());
+    let builder = ClientConfig::builder_with_provider(crypto_provider().into());
     let builder = builder.with_safe_default_protocol_versions().expect("ring should support the default TLS versions");
     let mut config = builder.with_root_certificates(roots).with_no_client_auth();
     config.alpn_protocols = vec![protocol.into()];

@@ -48,7 +48,7 @@ impl<'a> Guard<'a> {
     /// minutes.
     pub(super) async fn watch(&self) -> Infallible {
         if self.host.engine.foreign().is_none() {
-            return pending().await;
+            pending::<!>().await;
         }
         loop {
             let changed = self.host.engine.changed();

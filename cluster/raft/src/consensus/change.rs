@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use openraft::{
     BasicNode, ChangeMembers,
-    error::{ChangeMembershipError, ClientWriteError, RaftError},
+    error::{ChangeMembershipError, ClientWriteError, ErrorSource, RaftError},
 };
 use postroad_cluster::{
     id::NodeId,
@@ -26,7 +26,9 @@ fn in_progress() -> ChangeError {
     ))
 }
 
-fn refused(error: ChangeMembershipError<openraft::alias::CommittedLeaderIdOf<Types>, u64>) -> ChangeError {
+fn refused(
+    error: ChangeMembershipError<openraft::alias::CommittedLeaderIdOf<Types>, u64, impl ErrorSource>,
+) -> ChangeError {
     match error {
         // A new leader first commits an entry of its own term.
         ChangeMembershipError::InProgress(_) | ChangeMembershipError::UncommittedLeaderLog(_) => in_progress(),

@@ -8,10 +8,7 @@ use std::sync::{PoisonError, atomic::Ordering};
 use openraft::{
     EntryPayload,
     error::{Fatal, RaftError},
-    raft::{
-        AppendEntriesRequest, AppendEntriesResponse, TransferLeaderError, TransferLeaderRequest, VoteRequest,
-        VoteResponse,
-    },
+    raft::{AppendEntriesRequest, AppendError, TransferLeaderError, TransferLeaderRequest, VoteRequest, VoteResponse},
     storage::Snapshot,
 };
 use postroad_cluster::{
@@ -104,10 +101,13 @@ impl Consensus {
             RaftRequest::Vote { vote, last, handed_over } => {
                 check_sender(from, vote, false)?;
                 self.check_clock(from)?;
+                // The message does not name the leader that handed over, but that was the leader of the previous term.
+                let followed = self.metrics().vote;
+                let is_previous = types::vote_record(&followed).term.checked_add(1) == Some(vote.term);
                 let request = VoteRequest {
                     vote: types::vote(vote)?,
                     last_log_id: types::optional_log_id(last)?,
-                    leadership_transfer: handed_over,
+                    leadership_transfer_from: (handed_over && is_previous).then_some(followed),
                 };
                 self.0.terms.candidate(vote.term, from, handed_over);
                 Ok(voted(&self.0.raft.vote(request).await?))
@@ -171,17 +171,14 @@ impl Consensus {
         let is_present =
             last >= request.leader_commit && last.is_some_and(|last| types::log_position(&last).term == vote.term);
         Ok(match self.0.raft.append_entries(request).await? {
-            AppendEntriesResponse::Success => {
+            Ok(_) => {
                 if is_present {
                     self.allow_elections();
                 }
                 RaftResponse::Appended
             }
-            AppendEntriesResponse::Conflict => RaftResponse::Conflict,
-            AppendEntriesResponse::HigherVote(vote) => RaftResponse::Newer { vote: types::vote_record(&vote) },
-            AppendEntriesResponse::PartialSuccess(_) => {
-                return Err(Failure::refused("only some of the entries were accepted"));
-            }
+            Err(AppendError::Conflict { .. }) => RaftResponse::Conflict,
+            Err(AppendError::HigherVote(vote)) => RaftResponse::Newer { vote: types::vote_record(&vote) },
         })
     }
 

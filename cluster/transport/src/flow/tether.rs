@@ -110,7 +110,7 @@ impl Tether {
     /// already started.
     pub(super) fn end_unless_in_handover(&self) -> bool {
         let end = |flags: u8| (flags & (NAMED | MARKED) == 0).then_some(flags | ENDED);
-        self.flags.fetch_update(Ordering::SeqCst, Ordering::SeqCst, end).is_ok()
+        self.flags.try_update(Ordering::SeqCst, Ordering::SeqCst, end).is_ok()
     }
 
     /// Once the stream has ended in both directions, returns whether the flow is detached (true) or finished (false).
@@ -121,7 +121,7 @@ impl Tether {
             let awaits_response = flags & NAMED != 0 && flags & DRAINS == 0;
             if is_marked || awaits_response { None } else { Some(flags | ENDED) }
         };
-        match self.flags.fetch_update(Ordering::SeqCst, Ordering::SeqCst, end) {
+        match self.flags.try_update(Ordering::SeqCst, Ordering::SeqCst, end) {
             Ok(_) => Poll::Ready(false),
             Err(flags) if flags & MARKED != 0 => Poll::Ready(true),
             Err(_) => Poll::Pending,
@@ -134,7 +134,7 @@ impl Tether {
 
     fn set(&self, more: u8) -> bool {
         let add = |flags| (flags & ENDED == 0).then_some(flags | more);
-        let is_set = self.flags.fetch_update(Ordering::SeqCst, Ordering::SeqCst, add).is_ok();
+        let is_set = self.flags.try_update(Ordering::SeqCst, Ordering::SeqCst, add).is_ok();
         self.wake();
         is_set
     }

@@ -57,7 +57,7 @@ impl LimitedSocket {
 impl UdpSocket for LimitedSocket {
     fn try_send(&self, transmit: &Transmit<'_>) -> io::Result<()> {
         let take = |sends_left: u64| sends_left.checked_sub(1);
-        if self.sends_left.fetch_update(Ordering::AcqRel, Ordering::Acquire, take).is_err() {
+        if self.sends_left.try_update(Ordering::AcqRel, Ordering::Acquire, take).is_err() {
             return Err(io::ErrorKind::WouldBlock.into());
         }
         self.sends.fetch_add(1, Ordering::AcqRel);

@@ -9,11 +9,12 @@ use postroad_trust::{Anchors, Fingerprint, TrustError, verify_joined};
 use rustls::{
     DigitallySignedStruct, DistinguishedName, Error, PeerIncompatible, SignatureScheme,
     client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier},
-    crypto::{WebPkiSupportedAlgorithms, ring, verify_tls13_signature},
+    crypto::{WebPkiSupportedAlgorithms, verify_tls13_signature},
     pki_types::{CertificateDer, ServerName, UnixTime},
     server::danger::{ClientCertVerified, ClientCertVerifier},
 };
 
+use super::crypto_provider;
 use super::{SharedTrust, VerifierOutput};
 
 /// Formats a rejection for the peer: the code, followed by the message.
@@ -79,7 +80,7 @@ pub(crate) struct PeerVerifier {
 impl PeerVerifier {
     /// Creates a verifier that stores its error in `refusal`, if that is given.
     pub(crate) fn new(trust: SharedTrust, refusal: Option<VerifierOutput<TrustError>>) -> Self {
-        Self { trust, algorithms: ring::default_provider().signature_verification_algorithms, refusal }
+        Self { trust, algorithms: crypto_provider().signature_verification_algorithms, refusal }
     }
 
     fn check(&self, leaf: &CertificateDer<'_>, rest: &[CertificateDer<'_>], now: UnixTime) -> Result<(), Error> {
@@ -158,7 +159,7 @@ impl JoinVerifier {
         cluster: Option<Name>,
         verification: VerifierOutput<SeedVerification>,
     ) -> Self {
-        let algorithms = ring::default_provider().signature_verification_algorithms;
+        let algorithms = crypto_provider().signature_verification_algorithms;
         Self { fingerprint, cluster, algorithms, verification }
     }
 }

@@ -19,6 +19,7 @@ use postroad_cluster::{
     limits::CIRCUIT_PACKET_BYTES,
 };
 use postroad_core::time::{Clock, MonotonicTime, Timer, WallTime};
+use postroad_transport::tls::crypto_provider;
 use postroad_transport::{
     network::UdpSocket,
     node_socket::{ChannelSpec, CircuitEvent, CircuitKey, CircuitSpec, CircuitStatus, NodeSocket},
@@ -291,7 +292,7 @@ pub struct TestCircuit {
 fn tls() -> (quinn::ServerConfig, Arc<quinn::crypto::rustls::QuicClientConfig>) {
     let key = rcgen::KeyPair::generate_for(&rcgen::PKCS_ED25519).unwrap();
     let certificate = rcgen::CertificateParams::new(vec!["node".into()]).unwrap().self_signed(&key).unwrap();
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let provider = Arc::new(crypto_provider());
     let mut roots = rustls::RootCertStore::empty();
     roots.add(certificate.der().clone()).unwrap();
     let server = rustls::ServerConfig::builder_with_provider(Arc::clone(&provider))

@@ -272,7 +272,7 @@ mod bare {
     }
 
     fn config(alpn: &[u8]) -> quinn::ClientConfig {
-        let provider = Arc::new(rustls::crypto::ring::default_provider());
+        let provider = Arc::new(postroad_transport::tls::crypto_provider());
         let mut tls = rustls::ClientConfig::builder_with_provider(provider)
             .with_protocol_versions(&[&rustls::version::TLS13])
             .unwrap()

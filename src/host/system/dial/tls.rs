@@ -10,6 +10,7 @@ use data_encoding::HEXLOWER;
 use postroad_cluster::printable::some;
 use postroad_core::time::WallTime;
 use postroad_runtime::locks::lock;
+use postroad_transport::tls::crypto_provider;
 use quinn::ConnectionError;
 use tokio::{
     net::TcpStream,
@@ -21,7 +22,7 @@ use tokio_rustls::rustls::{
         Resumption, VerifierBuilderError, WebPkiServerVerifier,
         danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier},
     },
-    crypto::{self, WebPkiSupportedAlgorithms, verify_tls12_signature, verify_tls13_signature},
+    crypto::{WebPkiSupportedAlgorithms, verify_tls12_signature, verify_tls13_signature},
     pki_types::{CertificateDer, ServerName, UnixTime},
 };
 use tokio_rustls::{TlsConnector, client::TlsStream};
@@ -102,8 +103,7 @@ fn read_authorities() -> Result<Arc<WebPkiServerVerifier>, LoadAuthoritiesError>
     if roots.is_empty() {
         return Err(LoadAuthoritiesError::NoCertificates(found.errors.into_iter().next()));
     }
-    let verifier =
-        WebPkiServerVerifier::builder_with_provider(Arc::new(roots), Arc::new(crypto::ring::default_provider()));
+    let verifier = WebPkiServerVerifier::builder_with_provider(Arc::new(roots), Arc::new(crypto_provider()));
     Ok(verifier.build()?)
 }
 
@@ -178,7 +178,7 @@ fn client_config(
     trusted: Trusted,
     last_handshake: LastHandshake,
 ) -> Result<ClientConfig, String> {
-    let provider = crypto::ring::default_provider();
+    let provider = crypto_provider();
     let verifier = Verifier { trusted, algorithms: provider.signature_verification_algorithms, last_handshake };
     let config = ClientConfig::builder_with_provider(Arc::new(provider));
     let config = config.with_safe_default_protocol_versions().map_err(|error| error.to_string())?;

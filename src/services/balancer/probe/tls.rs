@@ -11,6 +11,7 @@ use std::{
     task::{Context, Poll},
 };
 
+use postroad_transport::tls::crypto_provider;
 use postroad_trust::{is_signed_with, verify_foreign_chain};
 use tokio::{
     io::{AsyncRead, AsyncWrite, ReadBuf},
@@ -20,7 +21,7 @@ use tokio_postgres::tls::{ChannelBinding, TlsConnect, TlsStream};
 use tokio_rustls::rustls::{
     CertificateError, ClientConfig, DigitallySignedStruct, Error, SignatureScheme,
     client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier},
-    crypto::{self, WebPkiSupportedAlgorithms},
+    crypto::WebPkiSupportedAlgorithms,
     pki_types::{CertificateDer, ServerName, UnixTime},
 };
 use tokio_rustls::{TlsConnector, client};
@@ -80,12 +81,12 @@ impl Verifier {
             Tls::Required { ca } => ca.clone(),
             Tls::Preferred | Tls::Disabled => None,
         };
-        let algorithms = crypto::ring::default_provider().signature_verification_algorithms;
+        let algorithms = crypto_provider().signature_verification_algorithms;
         Self { authorities, is_chain_checked_later: false, algorithms }
     }
 
     fn into_config(self) -> ClientConfig {
-        let config = ClientConfig::builder_with_provider(Arc::new(crypto::ring::default_provider()));
+        let config = ClientConfig::builder_with_provider(Arc::new(crypto_provider()));
         let config = config.with_safe_default_protocol_versions().expect("ring has ciphers for the default versions");
         config.dangerous().with_custom_certificate_verifier(Arc::new(self)).with_no_client_auth()
     }

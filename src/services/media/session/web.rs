@@ -50,7 +50,8 @@ pub(super) async fn accept(connection: &Connection, drafts: &[u8]) -> Result<(u8
         let _ = send.stopped().await;
         return Err(StreamError::Malformed);
     };
-    ConnectResponse::OK.with_protocol(wire::protocol(draft)).write(&mut send).await.map_err(|_| StreamError::Closed)?;
+    let response = ConnectResponse::new(StatusCode::OK).with_protocol(wire::protocol(draft));
+    response.write(&mut send).await.map_err(|_| StreamError::Closed)?;
     tokio::spawn(close_with(connection.clone(), receive));
 
     // This is the client's first request, so its stream id and the session id are 0.
