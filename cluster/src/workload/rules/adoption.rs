@@ -35,7 +35,11 @@ pub(super) fn adopt(
     check(records, name, &spec, &original, cluster)?;
     // The data is on the adopted container's node, even if a removed workload with this name left its data elsewhere.
     records.last_owners.remove(name);
-    add(records, entry, name.clone(), spec, cluster)?;
+    // The same applies to removed workloads with other names, so hide those from the check for outdated copies.
+    let last_owners = core::mem::take(&mut records.last_owners);
+    let added = add(records, entry, name.clone(), spec, cluster);
+    records.last_owners = last_owners;
+    added?;
     let known = records.workloads.get_mut(name).ok_or_else(|| unknown(name))?;
     let audit = format!("workload {name} adopts {} on {}", original.name, name_of(original.node, cluster));
     if let Some(ownership) = &mut known.ownership {

@@ -1,7 +1,8 @@
-//! Tests where a workload starts when it is added under the name of a removed workload.
+//! Tests where a workload starts when it is added with the data of a removed workload.
 
 use postroad_cluster::{
-    refusal::code,
+    id::NodeId,
+    refusal::{Code, code},
     workload::{
         WorkloadAction,
         change::ReplicaOrder::{MoveTo, Stop},
@@ -57,4 +58,34 @@ fn the_outdated_copy_is_remembered_across_a_successor_without_a_standby() {
     assert_eq!(fixture.put(process(&[A])), Err(code::DATA_IN_THE_WAY));
     fixture.put(process(&[A, B])).unwrap();
     assert_eq!((fixture.ownership().owner, fixture.record().predecessor), (B, predecessor));
+}
+
+fn add_renamed(fixture: &mut Fixture, on: &[NodeId]) -> Result<(), Code> {
+    fixture.act(WorkloadAction::Put { name: "store".parse().unwrap(), spec: Box::new(process(on)), changed: None })
+}
+
+#[test]
+fn renamed_workload_never_starts_on_an_outdated_copy() {
+    for (on, expected) in [
+        (&[A, B][..], Err(code::DATA_IN_THE_WAY)),
+        (&[A], Err(code::DATA_IN_THE_WAY)),
+        (&[B, A], Ok(())),
+        (&[C], Ok(())),
+    ] {
+        assert_eq!(add_renamed(&mut removed_after_move(), on), expected, "{on:?}");
+    }
+}
+
+#[test]
+fn old_name_does_not_start_on_data_that_a_renamed_workload_has_superseded() {
+    let mut fixture = removed_after_move();
+    let last_owners = &mut fixture.state.workloads.last_owners;
+    let mut moved_back = last_owners[&shop()].clone();
+    moved_back.added.0 += 1;
+    moved_back.node = A;
+    moved_back.outdated = [B].into();
+    last_owners.insert("store".parse().unwrap(), moved_back);
+    assert_eq!(fixture.put(process(&[B, A])), Err(code::DATA_IN_THE_WAY));
+    fixture.put(process(&[A, B])).unwrap();
+    assert_eq!(fixture.ownership().owner, A);
 }

@@ -1,8 +1,9 @@
-//! Lets a new workload inherit the latest data of a removed workload with the same name.
+//! Lets a new workload inherit the latest data of a removed workload with the same name, and keeps a workload of any
+//! name from starting on an outdated copy of that data.
 
 use std::collections::BTreeSet;
 
-use postroad_core::{collect::Collect as _, level::Level};
+use postroad_core::{collect::StableSort as _, level::Level};
 
 use super::super::refusals::name_of;
 use crate::{
@@ -10,7 +11,7 @@ use crate::{
     id::{Name, NodeId},
     refusal::{Refusal, code},
     workload::{
-        data::LastOwner,
+        data::{DataRoot, LastOwner},
         limits::LAST_OWNERS_MAX,
         record::{WorkloadRecord, WorkloadRecords, WorkloadSpec},
     },
@@ -49,31 +50,67 @@ pub(crate) fn remember(
 /// node.
 ///
 /// # Errors
-/// Fails if the workload would start on a node that may have an outdated copy of that data.
+/// Fails if the workload would start on a node that may have an outdated copy of a removed workload's data.
 pub(crate) fn last_owner<'a>(
     records: &'a WorkloadRecords,
     name: &Name,
     spec: &WorkloadSpec,
     cluster: &dyn ClusterInfo,
 ) -> Result<Option<&'a LastOwner>, Refusal> {
-    let Some(last) = records.last_owners.get(name) else { return Ok(None) };
-    let roots = spec.data_roots().into_iter().collect_set();
-    let shares_data = last.roots.iter().any(|old| roots.iter().any(|new| old.contains(new) || new.contains(old)));
-    if !shares_data || cluster.node_name(last.node).is_none() {
-        return Ok(None);
+    let roots = spec.data_roots();
+    // Below level 5, only the workload's own name counts, because old log entries must keep their results.
+    let checks_all_names = cluster.check_level(Level(5)).is_ok();
+    let mut removed = Vec::new();
+    for (old_name, last) in &records.last_owners {
+        let is_member = cluster.node_name(last.node).is_some();
+        if (checks_all_names || old_name == name) && is_member && overlap(&last.roots, &roots) {
+            removed.push((old_name, last));
+        }
     }
-    if spec.on.contains(&last.node) {
+    removed.stable_sort_by_key(|(_, last)| last.added);
+    if let Some(&(_, last)) = removed.iter().find(|(old_name, _)| *old_name == name)
+        && spec.on.contains(&last.node)
+        && newer_data(&removed, last.node).is_none()
+    {
         return Ok(Some(last));
     }
-    let Some(first) = spec.on.first().filter(|first| last.outdated.contains(first)) else { return Ok(None) };
-    let owner = name_of(last.node, cluster);
-    let first = name_of(*first, cluster);
+    let Some(&first) = spec.on.first() else { return Ok(None) };
+    let Some((old_name, owner)) = newer_data(&removed, first) else { return Ok(None) };
+    // Files that another workload has taken over since then are no longer an outdated copy.
+    let uses_files = |other: &WorkloadRecord| other.data_host() == Some(first) && overlap(&other.data_roots(), &roots);
+    if checks_all_names && records.workloads.values().any(uses_files) {
+        return Ok(None);
+    }
+    let owner = name_of(owner, cluster);
+    let first = name_of(first, cluster);
+    let hint = if old_name == name {
+        format!("Add --on {owner}, and move the workload afterward: postroad workload move {name} {first}")
+    } else {
+        format!("List {owner} first: --on {owner} --on {first}")
+    };
     Err(Refusal::new(
         code::DATA_IN_THE_WAY,
-        format!("{owner} has the newest data of the removed workload {name}, and {first} may have an outdated copy"),
         format!(
-            "Add --on {owner}, and move the workload afterward: postroad workload move {name} {first}. To start from \
-             the data on {first} instead, use a different workload name"
+            "{owner} has the newest data of the removed workload {old_name}, and {first} may have an outdated copy"
         ),
+        format!("{hint}. To start from the data on {first} instead, copy it to a different volume or directory"),
     ))
+}
+
+/// Returns the node that has newer data than `start`, and the workload that wrote that data. `removed` is sorted oldest
+/// first, because a later workload may have moved the data again.
+fn newer_data<'a>(removed: &[(&'a Name, &LastOwner)], start: NodeId) -> Option<(&'a Name, NodeId)> {
+    let mut node = start;
+    let mut writer = None;
+    for &(name, last) in removed {
+        if last.outdated.contains(&node) {
+            node = last.node;
+            writer = Some(name);
+        }
+    }
+    if node == start { None } else { Some((writer?, node)) }
+}
+
+fn overlap(old: &[DataRoot], new: &[DataRoot]) -> bool {
+    old.iter().any(|old| new.iter().any(|new| old.contains(new) || new.contains(old)))
 }
