@@ -1,5 +1,7 @@
 //! Records the latest failure of each workload on this node, with the last lines that the failed replica wrote.
 
+mod streak;
+
 use std::{cmp::Reverse, collections::BTreeMap, sync::Mutex};
 
 use postroad_cluster::{
@@ -12,11 +14,15 @@ use postroad_cluster::{
         view::WorkloadView,
     },
 };
-use postroad_core::collect::{Collect, StableSort};
+use postroad_core::{
+    collect::{Collect, StableSort},
+    time::MonotonicTime,
+};
 use postroad_runtime::locks::lock;
 use serde::{Deserialize, Serialize, Serializer};
 use serde_json::json;
 
+use self::streak::FailureStreak;
 use super::{
     replicas::{Replicas, RunningReplica},
     secrets,
@@ -44,6 +50,7 @@ pub(super) struct FailureHistory {
     latest: Option<ReplicaFailure>,
     /// The number of consecutive strict replicas that failed soon after starting.
     in_a_row: u32,
+    streak: FailureStreak,
     /// Where the output of the current replica starts.
     output_from: Option<u64>,
 }
@@ -120,7 +127,9 @@ impl Failures {
         known.latest = Some(ReplicaFailure { version, at, reason, output, count: before.saturating_add(1) }.bounded());
         if before == 0 {
             known.in_a_row = 0;
+            known.streak = FailureStreak::default();
         }
+        known.streak.record(node.now(), at.since(replica.since));
     }
 
     /// The last lines of the current replica, with its secrets redacted.
@@ -161,6 +170,13 @@ impl Failures {
         let known = all.entry(workload.clone()).or_default();
         known.in_a_row = if was_steady { 0 } else { known.in_a_row.saturating_add(1) };
         known.in_a_row
+    }
+
+    /// The workloads that are in a crash loop on this node, each with the number of failures in the loop.
+    pub(super) fn crash_loops(&self, now: MonotonicTime) -> BTreeMap<Name, u32> {
+        let all = lock(&self.0);
+        let failed = all.iter().filter(|(_, known)| known.latest.is_some());
+        failed.filter_map(|(workload, known)| Some((workload.clone(), known.streak.crash_loop(now)?))).collect_map()
     }
 
     /// The failures of the versions that this node should run. Failures of earlier versions are discarded.

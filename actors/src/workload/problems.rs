@@ -15,7 +15,7 @@ use postroad_cluster::{
 };
 use postroad_core::time::WallTime;
 
-use super::status::{CandidateStatus, Outcome, WorkloadState, WorkloadStatus};
+use super::status::{CandidateStatus, Outcome, WorkloadState, WorkloadStatus, describe_crash_loop};
 use crate::{
     component::StatusInput,
     problem::{Kind, ProblemCollector, Severity, immediate, persistent},
@@ -40,6 +40,21 @@ pub(super) fn find(workloads: &[WorkloadStatus], now: WallTime, collector: &mut 
         for (kind, message, hint) in found.into_iter().flatten() {
             collector.add(kind, format!("workload {}", workload.name), message, hint);
         }
+    }
+}
+
+/// Reports workloads that keep failing, but restart too quickly to count as down.
+pub(super) fn find_crash_loops(
+    workloads: &[WorkloadStatus],
+    input: &StatusInput<'_>,
+    collector: &mut ProblemCollector<'_>,
+) {
+    for workload in workloads {
+        let Some(crash_loop) = describe_crash_loop(input, workload) else { continue };
+        let name = &workload.name;
+        let message = format!("workload {name} {crash_loop}");
+        let hint = format!("Check the program's output: postroad workload logs {name}");
+        collector.add(immediate(Severity::Degraded, "WORKLOAD_CRASH_LOOP"), format!("workload {name}"), message, hint);
     }
 }
 

@@ -30,6 +30,7 @@ use postroad_cluster::{
 use postroad_core::time::WallTime;
 
 pub(crate) use self::backups::cluster_backups;
+pub(super) use self::crash_loop::describe_crash_loop;
 pub use crate::deprecated::in_workload_status::*;
 use crate::{component::StatusInput, problem::ProblemAges};
 
@@ -37,6 +38,7 @@ mod access;
 mod advice;
 mod backups;
 mod containers;
+mod crash_loop;
 mod data;
 mod replica;
 mod restores;
@@ -180,6 +182,9 @@ impl View<'_> {
         {
             let advice = format!(". To end the drain: postroad node resume {node}");
             status.reason = status.reason.map(|reason| reason + &advice);
+        }
+        if status.reason.is_none() {
+            status.reason = describe_crash_loop(self.input, &status).map(|crash_loop| format!("it {crash_loop}"));
         }
         if status.reason.is_none() && record.is_wanted() && record.unconfirmed().is_some() {
             status.reason = Some(describe_unconfirmed_lease(&status));

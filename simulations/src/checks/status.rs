@@ -12,9 +12,10 @@ use crate::{faults::Fault, world::World};
 /// The problems that a fault leaves for the operator on purpose. Faults of disks, paths and hosts leave none.
 const fn left_for_operator(fault: &Fault) -> &'static [&'static str] {
     match fault {
-        Fault::Deploy(_) => &["WORKLOAD_ROLLOUT_FAILED"],
+        // A crash loop is reported for up to ten minutes, which is longer than a run waits for the status.
+        Fault::Deploy(_) => &["WORKLOAD_ROLLOUT_FAILED", "WORKLOAD_CRASH_LOOP"],
         Fault::Update { .. } => &["UPDATE_FAILED", "UPDATE_NODE_BEHIND", "WORKER_RESTARTS"],
-        Fault::Data(_) => &["WORKLOAD_DATA_DELETED", "WORKLOAD_COPY_DROPPED"],
+        Fault::Data(_) => &["WORKLOAD_DATA_DELETED", "WORKLOAD_COPY_DROPPED", "WORKLOAD_CRASH_LOOP"],
         _ => &[],
     }
 }

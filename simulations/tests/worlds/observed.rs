@@ -122,6 +122,23 @@ fn consumer_that_reaches_one_voter_is_reported_without_any_client() {
     });
 }
 
+#[test]
+fn program_that_crashes_once_a_minute_is_reported_until_it_stays_up() {
+    run(|| async {
+        let fleet = Watched::new(9_931).await;
+        answer(&fleet.world, AMS);
+        fleet.add(&[AMS], WEB, &port()).await;
+        for _ in 0..3 {
+            assert_eq!(severity_of(&fleet.watch(seconds(65)).await, "WORKLOAD_CRASH_LOOP"), None);
+            fleet.world.replicas.exit(&api());
+        }
+        let found = fleet.watch(seconds(90)).await;
+        assert_eq!(severity_of(&found, "WORKLOAD_CRASH_LOOP"), Some(Severity::Degraded), "{:#?}", found.problems);
+        assert!(fleet.alerts(0).iter().any(|problem| problem.key() == "WORKLOAD_CRASH_LOOP workload api"));
+        assert_eq!(severity_of(&fleet.watch(seconds(120)).await, "WORKLOAD_CRASH_LOOP"), None);
+    });
+}
+
 // The program closes its port, but its health command keeps passing. Only failed connections reveal the problem.
 #[test]
 fn port_whose_connections_fail_is_reported_until_the_workload_is_stopped() {

@@ -28,6 +28,7 @@ use crate::problem::ProblemAges;
 
 mod access;
 mod containers;
+mod crash_loop;
 mod restores;
 
 fn api() -> Name {

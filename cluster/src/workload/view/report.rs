@@ -113,6 +113,10 @@ pub struct WorkloadReport {
     #[doc(hidden)]
     #[serde(default, with = "Since::<5>")]
     pub start_obstacles: BTreeMap<Name, String>,
+    /// The workloads that are in a crash loop on the node, each with the number of failures in the loop.
+    #[doc(hidden)]
+    #[serde(default, with = "Since::<5>")]
+    pub crash_loops: BTreeMap<Name, u32>,
 }
 
 /// Why a node accepts no connections for a workload.
