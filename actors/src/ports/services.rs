@@ -353,6 +353,11 @@ pub trait ProjectHandle: Send + Sync {
     /// stops until all of those services are drained.
     fn renew(&self, plan: ContainerPlan, rules: OverlapRules, quiet: Quiet) -> Result<bool, EngineError>;
 
+    /// Reports whether a newer revision is waiting to replace the current plan. If that revision is abandoned, the
+    /// plan's mounts are provided again, because a deploy writes its files to them in advance.
+    #[doc(hidden)]
+    fn note_pending_revision(&self, _is_pending: bool) {}
+
     /// Whether a service other than the main one may get a request now.
     fn takes_requests(&self, service: &str) -> bool;
 

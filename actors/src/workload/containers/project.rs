@@ -88,6 +88,15 @@ impl ProjectHandle for Replica {
         }))
     }
 
+    fn note_pending_revision(&self, is_pending: bool) {
+        // Most calls change nothing, and must not make the loop query the engine.
+        let has_changed =
+            self.state().project.as_ref().is_some_and(|project| project.has_pending_revision != is_pending);
+        if has_changed {
+            self.request(|project| project.note_pending_revision(is_pending));
+        }
+    }
+
     fn takes_requests(&self, service: &str) -> bool {
         let state = self.state();
         let Some(project) = &state.project else { return false };

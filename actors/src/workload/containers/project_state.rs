@@ -20,6 +20,8 @@ pub(super) struct Project {
     /// The inputs for creating the containers. A replica that was rediscovered after a worker restart has no plan until
     /// the node provides one.
     pub(super) plan: Option<Arc<ContainerPlan>>,
+    /// Whether a newer revision is waiting for its images or its `--before-rollout` command.
+    pub(super) has_pending_revision: bool,
     /// The settings that its keeper was started with. See [`terms`].
     pub(super) terms: String,
     /// One future per service that an update replaces, which completes when the service's connections have drained. The
@@ -67,6 +69,7 @@ impl Project {
         Self {
             services: Services::new(held, lasting_gate),
             plan: None,
+            has_pending_revision: false,
             terms: held.terms.clone(),
             quiet: Quiet::new(),
             requests: 0,
@@ -106,6 +109,7 @@ impl Project {
         let replaces_main = self.services.renew(now, services, named_main(&plan));
         let is_serving_during_update = self.services.is_serving_during_update(named_main(&plan));
         self.plan = Some(Arc::new(plan));
+        self.has_pending_revision = false;
         let stops_main = replaces_main && !is_serving_during_update;
         quiet.retain(|service, _| if service.is_empty() { stops_main } else { self.services.is_outgoing(service) });
         self.quiet = quiet;
@@ -116,6 +120,15 @@ impl Project {
             news.has_main_ended &= !is_serving_during_update;
         }
         replaces_main
+    }
+
+    /// Makes the loop provide the plan's mounts again if a pending revision was abandoned.
+    pub(super) fn note_pending_revision(&mut self, is_pending: bool) {
+        if self.has_pending_revision && !is_pending {
+            // The loop compares plans by identity, so it treats a copy as a plan that it has not provided yet.
+            self.plan = self.plan.as_deref().cloned().map(Arc::new);
+        }
+        self.has_pending_revision = is_pending;
     }
 
     /// Adds to the changes that the node has not picked up yet. A later failure replaces an earlier failure.

@@ -145,6 +145,9 @@ impl Replicas {
         let placed = view.placements.get(workload);
         let is_outdated = replica.version < placed.map_or(wanted.version, |placed| placed.oldest);
         let is_due = is_prepared && placed.is_none_or(|placed| placed.is_wanted) && replica.takes(wanted);
+        if !is_outdated && let Some(preparation) = view.preparations.get(workload) {
+            project.note_pending_revision(preparation.revisions.keys().any(|number| *number > wanted.revision));
+        }
         if is_outdated && !is_due || !is_outdated && project.has_plan() {
             return false;
         }
