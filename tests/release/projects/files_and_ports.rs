@@ -123,6 +123,7 @@ fn a_writable_file_is_deployed_and_rolled_back_until_the_host_changes_its_copy()
         write(&env, "nginx.conf", content);
         let output = workload(&env, &format!("set shop {files} --yes"));
         let has_warned = output.text.contains("nginx.conf differs from");
+        assert!(!output.text.contains("=config"), "that would hide the live data: {}", output.text);
         let revision = output.done()["status"]["revision"].as_u64().unwrap();
         (engine.run("docker exec shop-web-1 cat /loaded /conf"), revision, has_warned)
     };
@@ -136,6 +137,38 @@ fn a_writable_file_is_deployed_and_rolled_back_until_the_host_changes_its_copy()
     engine.run("docker exec shop-web-1 sh -c 'echo own >/conf'");
     assert_eq!(deploy("three"), ("twoown".to_owned(), 2, true));
     assert_eq!(engine.inspect("shop-db-1")["Id"], database);
+}
+
+#[test]
+fn every_rollback_restores_deployed_files_and_keeps_what_the_program_wrote() {
+    let Some(env) = new_env() else { return };
+    let engine = env.engine(0);
+    let command = "[sh, -c, 'grep -v one /site/index && echo own >/site/cache; grep -v bad /site/index && exec httpd \
+                   -f -p 80 -h /www']";
+    let files = project(&env, &format!("volumes: ['./site:/site'], stop_grace_period: 1s, command: {command}"));
+    fs::create_dir_all(env.hosts.path("shop/site")).unwrap();
+    write(&env, "site/index", "one");
+    workload(&env, &format!("add shop {files} {SERVED}")).done();
+    let contents = || engine.run("docker exec shop-web-1 sh -c 'cat /site/index /site/cache 2>/dev/null; true'");
+    let deploy = |content: &str, flags: &str| {
+        write(&env, "site/index", content);
+        workload(&env, &format!("set shop {files} {flags}"))
+    };
+
+    let output = deploy("two", "--yes");
+    assert_eq!(contents(), "twoown", "{}", output.text);
+    workload(&env, "rollback shop --yes").done();
+    assert_eq!(contents(), "oneown");
+
+    engine.run("docker exec shop-web-1 rm /site/cache");
+    let output = deploy("bad", "--yes");
+    assert_eq!(output.json["data"]["rollout"]["state"], "rolled-back", "{}", output.text);
+    assert_eq!(contents(), "oneown");
+
+    engine.run("docker exec shop-web-1 rm /site/cache");
+    let output = deploy("three", "--yes --before-rollout false");
+    assert_eq!(output.json["data"]["rollout"]["state"], "rolled-back", "{}", output.text);
+    env.eventually("the files of the running revision are back", || contents() == "one");
 }
 
 #[test]

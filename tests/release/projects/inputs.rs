@@ -90,13 +90,18 @@ fn deploy_from_a_fresh_clone_keeps_data_files_and_lists_removed_config_files() {
     fs::remove_file(certificate).unwrap();
     let updated = workload(&env, &format!("set shop {files} --yes"));
     assert_eq!(keys(), "signing.key", "{}", updated.text);
-    assert_succeeds_with(&updated, "keys (signing.key), so this update does not change");
+    assert_succeeds_with(&updated, "keys (signing.key). This update keeps them on the node");
     assert_succeeds_with(&updated, "from /certs of web that are missing in ./certs: site/tls.pem");
 
-    write(&env, "keys/signing.key", "key");
+    // The missing file does not hold back other changes.
     write(&env, "keys/second.key", "key");
     workload(&env, &format!("set shop {files} --yes")).done();
     assert_eq!(keys(), "second.key\nsigning.key");
+    write(&env, "keys/second.key", "rotated");
+    let revision = || workload(&env, &format!("set shop {files} --yes")).done()["status"]["revision"].clone();
+    let rotated = revision();
+    assert_eq!(env.engine(0).run("docker exec shop-web-1 cat /keys/second.key /keys/signing.key"), "rotatedkey");
+    assert_eq!(revision(), rotated, "unchanged files should not start a rollout");
 }
 
 #[test]

@@ -86,7 +86,7 @@ pub enum StorageTask {
     #[doc(hidden)]
     Filling { workload: Name, path: String },
     /// Replaces the files at a path under the workload's directory with those of a compressed archive. Unless it is
-    /// forced, it fails if the files have changed since the last `Place` or `Refill`.
+    /// forced, it fails if the files have changed since the last `Place` or `Refill`. A forced refill deletes nothing.
     #[doc(hidden)]
     Refill { workload: Name, path: String, base64: String, is_forced: bool },
     /// The result lists each address that the workload could not publish, with the reason. The flag is `true` for UDP.
@@ -109,9 +109,9 @@ pub struct Filling {
     pub placed: Option<String>,
     /// The same as `placed`, if that command was an update.
     pub updated: Option<String>,
-    /// The files that a refill deletes unless its archive has them. Empty for a modified copy, from which nothing is
-    /// deleted. Release 0.4.0 did not report them.
-    pub files: BTreeSet<String>,
+    /// The SHA-256 digest of each file, by relative path. An unforced refill deletes these files unless its archive has
+    /// them. Empty for a modified copy. Release 0.4.0 did not report them.
+    pub files: BTreeMap<String, String>,
 }
 
 impl Filling {

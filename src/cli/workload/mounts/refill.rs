@@ -1,5 +1,5 @@
 //! Updates the node's copy of a relative bind mount, such as `./nginx.conf` without `:ro`. The local files are deployed
-//! if only they have changed, and if that deletes nothing on the node. Otherwise the command asks or warns.
+//! if only they have changed. Otherwise the command asks or warns. Deleting files on the node needs confirmation.
 
 use std::{collections::BTreeMap, path::Path};
 
@@ -23,7 +23,7 @@ use postroad_cluster::{
     printable::{printable, some},
 };
 use postroad_services::workload::docker::{
-    definition::{Fingerprints, with_files, with_fingerprints},
+    definition::{Fingerprints, with_fingerprints},
     mounts::archive,
 };
 
@@ -59,6 +59,13 @@ fn has_unlisted_files(copy: &Filling) -> bool {
     copy.is_directory && copy.is_untouched() && copy.files.is_empty()
 }
 
+/// Returns the fingerprint that an unmodified copy has after a refill that deletes nothing.
+fn merged_fingerprint(local: &Path, copy: &Filling) -> Option<String> {
+    let mut files = copy.files.clone();
+    files.extend(archive::small_files(local)?);
+    archive::fingerprint_files(&files)
+}
+
 pub(super) fn task(workload: &Name, refill: &Refill) -> StorageTask {
     let Refill { source, base64, is_forced } = refill.clone();
     StorageTask::Refill { workload: workload.clone(), path: source, base64, is_forced }
@@ -83,7 +90,7 @@ impl KeptSources<'_> {
             deployed.extend(self.inspect(source)?.and_then(|copy| Some((source.clone(), copy.updated?))));
         }
         for (local, source) in settled.kept.clone() {
-            let updated = self.plan_source(settled, definition, Path::new(&local), &source)?;
+            let updated = self.plan_source(settled, Path::new(&local), &source)?;
             deployed.extend(updated.map(|updated| (source, updated)));
         }
         let mut fingerprints: BTreeMap<String, Fingerprints> = BTreeMap::new();
@@ -101,52 +108,63 @@ impl KeptSources<'_> {
     }
 
     /// Plans one source. Returns the fingerprint of the files that this or an earlier update deployed to it.
-    fn plan_source(
-        &self,
-        settled: &mut Settled,
-        definition: &Definition,
-        local: &Path,
-        source: &str,
-    ) -> Result<Option<String>, Failure> {
+    fn plan_source(&self, settled: &mut Settled, local: &Path, source: &str) -> Result<Option<String>, Failure> {
         let copy = self.inspect(source)?;
         let is_covered = settled.refills.iter().any(|refill| Path::new(source).starts_with(&refill.source));
         if !is_covered {
             let difference = self.find_difference(local, source)?;
-            if let Some((refill, fingerprint)) = self.choose(local, source, copy.as_ref(), difference.as_deref()) {
-                let removal = copy.as_ref().and_then(|copy| self.find_removal(local, source, copy));
-                match removal {
-                    Some(removal) if !self.may_remove(&removal) => settled.warnings.push(format!(
-                        "{removal}, so this update does not change the files on the node. Add the missing files on \
-                         this machine. To delete them on the node instead, run this command in a terminal, without \
-                         --yes"
-                    )),
-                    _ => {
-                        if copy.as_ref().is_some_and(has_unlisted_files) {
-                            settled.warnings.push(format!(
-                                "this update deletes any files in {source} that are missing in {}, because {} runs an \
-                                 older release that cannot list them. A rollback restores them",
-                                local.display(),
-                                self.node
-                            ));
-                        }
-                        settled.refills.push(refill);
-                        return Ok(Some(fingerprint));
-                    }
-                }
-            } else if let Some(difference) = difference {
-                let fits = archive::for_definition(local).is_ok_and(|packed| with_files(definition, &packed).is_some());
-                let alternative = if fits {
-                    "deploy them with every update by adding --mount PATH=config"
-                } else {
-                    "build them into the image"
-                };
+            if let Some(copy) = &copy
+                && let Some((refill, fingerprint)) = self.choose(local, source, copy, difference.as_deref())
+            {
+                return Ok(self.plan_refill(settled, local, copy, refill, fingerprint));
+            }
+            // Do not suggest declaring the mount as `config`, which would hide live data behind a read-only copy.
+            if let Some(difference) = difference {
                 settled.warnings.push(format!(
-                    "{difference}, and this update does not change the files on the node. Copy them manually, or \
-                     {alternative}"
+                    "{difference}, and this update does not change the files on the node, which may be live data. If \
+                     they are code or configuration, copy the changed files manually, or build them into the image"
                 ));
             }
         }
         Ok(copy.and_then(|copy| copy.updated))
+    }
+
+    /// Records a refill. It deletes files that are missing locally only if the user confirms that. Returns the
+    /// fingerprint of the last deployed files, including those of this refill.
+    fn plan_refill(
+        &self,
+        settled: &mut Settled,
+        local: &Path,
+        copy: &Filling,
+        refill: Refill,
+        fingerprint: String,
+    ) -> Option<String> {
+        let source = &refill.source;
+        if let Some(removal) = self.find_removal(local, source, copy)
+            && !self.may_remove(&removal)
+        {
+            settled.warnings.push(format!(
+                "{removal}. This update keeps them on the node. If they are no longer needed, run this command in a \
+                 terminal, without --yes, to delete them"
+            ));
+            let merged = merged_fingerprint(local, copy);
+            if merged.is_none() || merged == copy.present {
+                return copy.updated.clone();
+            }
+            // A forced refill deletes nothing.
+            settled.refills.push(Refill { is_forced: true, ..refill });
+            return merged;
+        }
+        if has_unlisted_files(copy) {
+            settled.warnings.push(format!(
+                "this update deletes any files in {source} that are missing in {}, because {} runs an older release \
+                 that cannot list them. A rollback restores them",
+                local.display(),
+                self.node
+            ));
+        }
+        settled.refills.push(refill);
+        Some(fingerprint)
     }
 
     /// Returns `None` if the node does not manage the source, such as an adopted project's directory.
@@ -159,15 +177,9 @@ impl KeptSources<'_> {
     }
 
     /// Returns a source's refill, if it needs one, with the fingerprint of the new files.
-    fn choose(
-        &self,
-        local: &Path,
-        source: &str,
-        copy: Option<&Filling>,
-        difference: Option<&str>,
-    ) -> Option<(Refill, String)> {
+    fn choose(&self, local: &Path, source: &str, copy: &Filling, difference: Option<&str>) -> Option<(Refill, String)> {
         let fingerprint = archive::fingerprint(local)?;
-        let verdict = decide(&fingerprint, local.is_dir(), copy?);
+        let verdict = decide(&fingerprint, local.is_dir(), copy);
         if verdict == Decision::Keep {
             return None;
         }
@@ -188,8 +200,8 @@ impl KeptSources<'_> {
 
     fn may_remove(&self, removal: &str) -> bool {
         self.ask(&format!(
-            "{removal}. Answer yes to delete them on the node. Any other answer continues the update without \
-             changing the node's copy"
+            "{removal}. Answer yes to delete them on the node. Any other answer keeps them, and continues the \
+             update"
         ))
     }
 
@@ -200,7 +212,8 @@ impl KeptSources<'_> {
     /// Describes the files that a refill would delete, if any. They may merely be missing from this checkout, like a
     /// Git-ignored key.
     fn find_removal(&self, local: &Path, source: &str, copy: &Filling) -> Option<String> {
-        let removed = some(copy.files.difference(&archive::file_names(local)));
+        let files = archive::small_files(local).unwrap_or_default();
+        let removed = some(copy.files.keys().filter(|name| !files.contains_key(*name)));
         if removed.is_empty() {
             return None;
         }
@@ -262,7 +275,10 @@ mod tests {
         let old =
             Filling { is_directory: true, placed: fingerprint.clone(), present: fingerprint, ..Filling::default() };
         assert!(has_unlisted_files(&old));
-        assert!(!has_unlisted_files(&Filling { files: ["key".to_owned()].into(), ..old.clone() }));
+        assert!(!has_unlisted_files(&Filling {
+            files: [("key".to_owned(), "digest".to_owned())].into(),
+            ..old.clone()
+        }));
         assert!(!has_unlisted_files(&Filling { is_directory: false, ..old.clone() }));
         assert!(!has_unlisted_files(&Filling { present: None, ..old }));
     }

@@ -2,7 +2,7 @@
 //! modes and symlinks are preserved. Sockets, pipes and devices are skipped.
 
 use std::{
-    collections::{BTreeMap, BTreeSet},
+    collections::BTreeMap,
     fs::{self, DirBuilder, Metadata, OpenOptions},
     io::{self, Read, Write},
     os::unix::fs::{DirBuilderExt as _, MetadataExt as _, OpenOptionsExt as _},
@@ -10,7 +10,7 @@ use std::{
 };
 
 use data_encoding::{BASE64, HEXLOWER};
-use flate2::{Compression, write::GzEncoder};
+use flate2::{Compression, read::GzDecoder, write::GzEncoder};
 use postroad_core::collect::StableSort as _;
 use rustix::fs::OFlags;
 use tar::{Archive, Builder, EntryType, Header};
@@ -31,7 +31,7 @@ const ENTRY_BYTES: u64 = 1_024;
 /// Limits on the number and size of the files that are compared in a mount. Configuration files are few and small, and
 /// this many digests fit in one request.
 pub(super) const COMPARED_MAX: usize = 300;
-const COMPARED_BYTES_MAX: u64 = 1 << 20;
+pub(super) const COMPARED_BYTES_MAX: u64 = 1 << 20;
 
 /// Lists `root` and the entries below it, parents first, until they reach `bytes_max`. The flag is `true` if the list
 /// is complete. Like a bind mount, this follows a symlink only at `root` itself.
@@ -177,7 +177,8 @@ pub fn digests(root: &Path) -> BTreeMap<String, String> {
 }
 
 /// Returns the digest of every file at or below `root`, or `None` if their total size is too large or any is a symlink.
-pub(super) fn small_files(root: &Path) -> Option<BTreeMap<String, String>> {
+#[doc(hidden)]
+pub fn small_files(root: &Path) -> Option<BTreeMap<String, String>> {
     let (entries, is_whole) = walk(root, COMPARED_BYTES_MAX, true).ok()?;
     if !is_whole {
         return None;
@@ -190,17 +191,36 @@ pub(super) fn small_files(root: &Path) -> Option<BTreeMap<String, String>> {
     Some(files)
 }
 
-/// Returns the names of the files that [`fingerprint`] covers.
-#[doc(hidden)]
-pub fn file_names(root: &Path) -> BTreeSet<String> {
-    small_files(root).unwrap_or_default().into_keys().collect()
+/// Returns the digest of every regular file in an archive from [`for_node`], by relative path.
+pub(super) fn packed_files(packed: &[u8]) -> io::Result<BTreeMap<String, String>> {
+    let mut files = BTreeMap::new();
+    let mut archive = Archive::new(GzDecoder::new(packed));
+    for entry in archive.entries()? {
+        let entry = entry?;
+        if entry.header().entry_type() != EntryType::Regular {
+            continue;
+        }
+        let name = entry.path()?.strip_prefix(ROOT).map_err(io::Error::other)?.to_string_lossy().into_owned();
+        let mut content = Vec::new();
+        entry.take(COMPARED_BYTES_MAX).read_to_end(&mut content)?;
+        files.insert(name, HEXLOWER.encode(&postroad_trust::sha256(&[&content])));
+    }
+    Ok(files)
 }
 
 /// Returns a single digest of the names and contents of the files at `root`, if they are small. An empty directory has
 /// no fingerprint, because it is presumably meant for a program's data and not for deployed files.
 #[doc(hidden)]
 pub fn fingerprint(root: &Path) -> Option<String> {
-    let files = small_files(root).filter(|files| !files.is_empty())?;
-    let listing = serde_json::to_vec(&files).ok()?;
+    fingerprint_files(&small_files(root)?)
+}
+
+/// Returns the [`fingerprint`] of a directory that has exactly these files.
+#[doc(hidden)]
+pub fn fingerprint_files(files: &BTreeMap<String, String>) -> Option<String> {
+    if files.is_empty() {
+        return None;
+    }
+    let listing = serde_json::to_vec(files).ok()?;
     Some(HEXLOWER.encode(&postroad_trust::sha256(&[&listing])[..16]))
 }

@@ -6,26 +6,28 @@
 //! update never mixes files into live data.
 //!
 //! The host keeps the files of each update, and those from before the first update, so that a rollback can restore
-//! them.
+//! them. A rollback works file by file, and leaves alone any file that was created or modified on the host.
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     fs::{self, DirBuilder, File},
-    io::{self, Write as _},
-    os::unix::fs::DirBuilderExt as _,
+    io::{self, Read as _, Write as _},
+    os::unix::fs::{DirBuilderExt as _, MetadataExt as _, fchown},
     path::{Path, PathBuf},
 };
 
 use data_encoding::HEXLOWER;
 use flate2::read::GzDecoder;
 use postroad_api::types::storage::Filling;
+use postroad_cluster::printable::some;
+use postroad_core::collect::Collect as _;
 use rustix::fs::{
     AtFlags, CWD, Mode, OFlags, RenameFlags, XattrFlags, fgetxattr, fremovexattr, fsetxattr, openat, renameat_with,
     setxattr, syncfs, unlinkat,
 };
 
 use super::{
-    archive::{self, ROOT, below},
+    archive::{self, COMPARED_BYTES_MAX, ROOT, below},
     storage::PersistentDirectory,
 };
 
@@ -41,6 +43,16 @@ const FIRST: &str = "first";
 /// How many versions of a copy are kept in addition to the first. This exceeds the number of revisions that a workload
 /// keeps.
 const VERSIONS_MAX: usize = 20;
+
+/// The digests of files, by relative path.
+type Digests = BTreeMap<String, String>;
+
+/// The files to change in a copy, by relative path.
+#[derive(Default)]
+struct Changes<'a> {
+    removed: Vec<&'a String>,
+    written: Vec<&'a String>,
+}
 
 /// Stores the fingerprint on files that are about to become a new copy. Errors are ignored: if the file system has no
 /// extended attributes, the next update merely asks for confirmation.
@@ -75,41 +87,137 @@ pub(super) fn inspect(lasting: &PersistentDirectory, path: &Path) -> Option<Fill
         ..Filling::default()
     };
     if copy.is_untouched() {
-        copy.files = archive::file_names(path);
+        copy.files = archive::small_files(path).unwrap_or_default();
     }
     Some(copy)
 }
 
+/// Deploys the files of an archive. A forced update may overwrite a modified copy, and keeps the files that the archive
+/// does not have.
 pub(super) fn deploy(lasting: &PersistentDirectory, path: &Path, packed: &[u8], is_forced: bool) -> io::Result<()> {
     with_unpacked(lasting, path, packed, |new| {
         let copy = inspect(lasting, path).unwrap_or_default();
         if !copy.is_untouched() && !is_forced {
             return Err(io::Error::other("it was just modified on this host"));
         }
-        let fingerprint = archive::fingerprint(new).ok_or_else(too_large)?;
-        if copy.present.is_some() {
-            let existing = archive::for_node(path, Vec::new())?;
-            keep_version(lasting, path, copy.updated.as_deref().unwrap_or(FIRST), &existing)?;
+        let uploaded = archive::small_files(new).ok_or_else(too_large)?;
+        let mut changes = Changes::default();
+        for name in copy.files.keys().filter(|name| !uploaded.contains_key(*name)) {
+            if is_forced {
+                // A kept file becomes part of the new version, so that the copy still counts as unmodified.
+                copy_file(lasting, &below(path, Path::new(name)), &below(new, Path::new(name)))?;
+            } else {
+                changes.removed.push(name);
+            }
         }
-        keep_version(lasting, path, &fingerprint, packed)?;
-        replace_files(lasting, path, new, copy.is_untouched(), Some(&fingerprint))
+        for (name, digest) in &uploaded {
+            if archive::digest(path, name).as_ref() != Some(digest) {
+                changes.written.push(name);
+            }
+        }
+        let fingerprint = archive::fingerprint(new).ok_or_else(too_large)?;
+        let current = copy.updated.as_deref().unwrap_or(FIRST);
+        let existing = if copy.is_untouched() {
+            Some(archive::for_node(path, Vec::new())?)
+        } else {
+            let mut deployed = saved_files(lasting, path, current)?.unwrap_or_default();
+            deployed.extend(uploaded.clone());
+            pack_selected(lasting, path, &deployed, &new.with_file_name("existing"))?
+        };
+        if let Some(existing) = existing {
+            keep_version(lasting, path, current, &existing)?;
+        }
+        keep_version(lasting, path, &fingerprint, &archive::for_node(new, Vec::new())?)?;
+        apply(lasting, path, new, &changes, &fingerprint, Some(&fingerprint))
     })
 }
 
-/// Switches a copy back to the files of the update with the fingerprint `desired`, or to its state before any update if
-/// `desired` is `None`. The copy is left unchanged if it has been modified, or if this host has no saved version of
-/// those files because another host deployed them.
+/// Switches a copy to the files of the update with the fingerprint `desired`, or to its state before any update if
+/// `desired` is `None`. Only files that differ between the two versions are changed.
+///
+/// Fails after changing the other files if one of those files was modified on this host. Also fails if this host has no
+/// saved version because another host deployed the files.
 pub(crate) fn follow(lasting: &PersistentDirectory, path: &Path, desired: Option<&str>) -> io::Result<()> {
     let Some(copy) = inspect(lasting, path) else { return Ok(()) };
-    let is_fingerprint = desired.is_none_or(|desired| desired.bytes().all(|byte| byte.is_ascii_hexdigit()));
-    if copy.updated.as_deref() == desired || !copy.is_untouched() || !is_fingerprint {
+    if copy.updated.as_deref() == desired || copy.placed.is_none() {
         return Ok(());
     }
-    match fs::read(versions(lasting, path).join(desired.unwrap_or(FIRST))) {
-        Ok(packed) => with_unpacked(lasting, path, &packed, |files| replace_files(lasting, path, files, true, desired)),
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
-        Err(error) => Err(error),
+    let not_saved = || io::Error::other(format!("this host has not saved the earlier files of {}", path.display()));
+    let packed = read_version(lasting, path, desired.unwrap_or(FIRST))?.ok_or_else(not_saved)?;
+    let current = if copy.is_untouched() {
+        copy.files
+    } else {
+        saved_files(lasting, path, copy.updated.as_deref().unwrap_or(FIRST))?.ok_or_else(not_saved)?
+    };
+    // A version that was saved from a modified copy may contain files that were never deployed.
+    let may_remove = archive::fingerprint_files(&current) == copy.placed;
+    with_unpacked(lasting, path, &packed, |new| {
+        let target = archive::small_files(new).ok_or_else(too_large)?;
+        let mut changes = Changes::default();
+        let mut modified = Vec::new();
+        let names: BTreeSet<&String> = current.keys().chain(target.keys()).collect_set();
+        for name in names {
+            let present = archive::digest(path, name);
+            if current.get(name) == target.get(name) || present.as_ref() == target.get(name) {
+                continue;
+            }
+            let file = below(path, Path::new(name));
+            let is_unmodified = match current.get(name) {
+                Some(digest) => present.as_ref() == Some(digest),
+                None => fs::symlink_metadata(&file).is_err(),
+            };
+            if !is_unmodified {
+                modified.push(file.display().to_string());
+            } else if target.contains_key(name) {
+                changes.written.push(name);
+            } else if may_remove {
+                changes.removed.push(name);
+            }
+        }
+        let placed = desired.map(str::to_owned).or_else(|| archive::fingerprint_files(&target)).unwrap_or_default();
+        apply(lasting, path, new, &changes, &placed, desired)?;
+        if modified.is_empty() {
+            return Ok(());
+        }
+        Err(io::Error::other(format!("kept the files that were modified on this host: {}", some(&modified))))
+    })
+}
+
+/// Packs those of the `selected` files that a modified copy has, so that a rollback never brings back a program's old
+/// data. `draft` is a path for temporary files. Returns `None` if the files are too large.
+fn pack_selected(
+    lasting: &PersistentDirectory,
+    path: &Path,
+    selected: &Digests,
+    draft: &Path,
+) -> io::Result<Option<Vec<u8>>> {
+    if path.is_dir() {
+        fs::create_dir(draft)?;
     }
+    let mut bytes = 0;
+    for name in selected.keys() {
+        let file = below(path, Path::new(name));
+        let Some(about) = fs::symlink_metadata(&file).ok().filter(fs::Metadata::is_file) else { continue };
+        bytes += about.len();
+        if bytes > COMPARED_BYTES_MAX {
+            return Ok(None);
+        }
+        copy_file(lasting, &file, &below(draft, Path::new(name)))?;
+    }
+    archive::for_node(draft, Vec::new()).map(Some)
+}
+
+/// Copies a small file from a copy to a temporary directory, with its owner and mode.
+fn copy_file(lasting: &PersistentDirectory, from: &Path, to: &Path) -> io::Result<()> {
+    let source = open(lasting, from, OFlags::RDONLY)?;
+    let about = source.metadata()?;
+    if let Some(parent) = to.parent() {
+        fs::create_dir_all(parent)?;
+    }
+    let mut file = File::create_new(to)?;
+    io::copy(&mut source.take(COMPARED_BYTES_MAX), &mut file)?;
+    file.set_permissions(about.permissions())?;
+    fchown(&file, Some(about.uid()), Some(about.gid()))
 }
 
 fn versions(lasting: &PersistentDirectory, path: &Path) -> PathBuf {
@@ -117,9 +225,28 @@ fn versions(lasting: &PersistentDirectory, path: &Path) -> PathBuf {
     lasting.all.join(VERSIONS).join(HEXLOWER.encode(&digest[..16]))
 }
 
+/// A version's name must be validated, because it comes from an attribute that a container can write.
+fn is_version_name(name: &str) -> bool {
+    name == FIRST || (!name.is_empty() && name.bytes().all(|byte| byte.is_ascii_hexdigit()))
+}
+
+fn read_version(lasting: &PersistentDirectory, path: &Path, name: &str) -> io::Result<Option<Vec<u8>>> {
+    if !is_version_name(name) {
+        return Ok(None);
+    }
+    match fs::read(versions(lasting, path).join(name)) {
+        Ok(packed) => Ok(Some(packed)),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+        Err(error) => Err(error),
+    }
+}
+
+fn saved_files(lasting: &PersistentDirectory, path: &Path, name: &str) -> io::Result<Option<Digests>> {
+    read_version(lasting, path, name)?.as_deref().map(archive::packed_files).transpose()
+}
+
 fn keep_version(lasting: &PersistentDirectory, path: &Path, name: &str, packed: &[u8]) -> io::Result<()> {
-    // Validate the name, because it comes from an attribute that a container can write.
-    if name != FIRST && !name.bytes().all(|byte| byte.is_ascii_hexdigit()) {
+    if !is_version_name(name) {
         return Ok(());
     }
     let directory = versions(lasting, path);
@@ -156,30 +283,26 @@ fn too_large() -> io::Error {
     io::Error::other("the new files exceed the size or file count limit")
 }
 
-fn replace_files(
+/// Changes a copy, taking the written files from `new`, and stores the copy's fingerprints.
+fn apply(
     lasting: &PersistentDirectory,
     path: &Path,
     new: &Path,
-    is_untouched: bool,
+    changes: &Changes<'_>,
+    placed: &str,
     updated: Option<&str>,
 ) -> io::Result<()> {
-    let (files, fingerprint) = archive::small_files(new).zip(archive::fingerprint(new)).ok_or_else(too_large)?;
     let root = open(lasting, path, OFlags::RDONLY)?;
-    // Delete the files that this update no longer has, but only from an unmodified copy. A modified copy may contain
-    // files that someone added on the host.
-    let earlier = if is_untouched { archive::small_files(path).unwrap_or_default() } else { BTreeMap::new() };
-    for name in earlier.keys().filter(|name| !files.contains_key(*name)) {
+    for name in &changes.removed {
         let outdated = below(path, Path::new(name));
         let (above, name) = lasting.parent(&outdated, false)?;
         unlinkat(&above, name, AtFlags::empty())?;
     }
-    for (name, digest) in &files {
-        if archive::digest(path, name).as_ref() != Some(digest) {
-            write_file(lasting, &below(new, Path::new(name)), &below(path, Path::new(name)))?;
-        }
+    for name in &changes.written {
+        write_file(lasting, &below(new, Path::new(name)), &below(path, Path::new(name)))?;
     }
     // Ignore errors. If the file system has no extended attributes, the next update asks for confirmation.
-    let _ = fsetxattr(&root, PLACED, fingerprint.as_bytes(), XattrFlags::empty());
+    let _ = fsetxattr(&root, PLACED, placed.as_bytes(), XattrFlags::empty());
     let _ = match updated {
         Some(updated) => fsetxattr(&root, UPDATED, updated.as_bytes(), XattrFlags::empty()),
         None => fremovexattr(&root, UPDATED),
@@ -239,11 +362,10 @@ mod tests {
             assert_eq!(["main", "sites/new", "old"].map(read), ["second", "new", ""]);
             let second = archive::fingerprint(&local);
             assert_eq!(inspect(&lasting, &copy).unwrap().updated, second);
-            for (desired, expected) in [
-                (Some("0123"), ["second", "new", ""]),
-                (None, ["a long first version", "", "old"]),
-                (second.as_deref(), ["second", "new", ""]),
-            ] {
+            assert!(follow(&lasting, &copy, Some("0123")).is_err(), "this host has not saved that version");
+            for (desired, expected) in
+                [(None, ["a long first version", "", "old"]), (second.as_deref(), ["second", "new", ""])]
+            {
                 follow(&lasting, &copy, desired).unwrap();
                 assert_eq!(["main", "sites/new", "old"].map(read), expected, "{desired:?}");
             }
@@ -261,5 +383,104 @@ mod tests {
         symlink(copy.join("own"), copy.join("main")).unwrap();
         assert!(deploy(&lasting, &copy, &pack(), true).is_err());
         assert_eq!(read("own"), "own");
+    }
+
+    /// A local directory and the host's copy of it.
+    struct Fixture {
+        lasting: PersistentDirectory,
+        local: PathBuf,
+        copy: PathBuf,
+        _directory: TempDir,
+    }
+
+    impl Fixture {
+        /// Returns `None` if the file system has no extended attributes.
+        fn new(files: &[(&str, &str)]) -> Option<Self> {
+            let directory = TempDir::new().unwrap();
+            setxattr(directory.path(), PLACED, b"", XattrFlags::empty()).ok()?;
+            let all = directory.path().join("mounts");
+            let lasting = PersistentDirectory { all, workload: "shop".parse().unwrap() };
+            let copy = lasting.directory().join("project/site");
+            let fixture = Self { lasting, local: directory.path().join("site"), copy, _directory: directory };
+            fixture.lasting.upload(0, &fixture.pack(files)).unwrap();
+            fixture.lasting.place(&fixture.copy, true).unwrap();
+            Some(fixture)
+        }
+
+        fn pack(&self, files: &[(&str, &str)]) -> Vec<u8> {
+            let _ = fs::remove_dir_all(&self.local);
+            fs::create_dir(&self.local).unwrap();
+            for (name, content) in files {
+                fs::write(self.local.join(name), content).unwrap();
+            }
+            archive::for_node(&self.local, Vec::new()).unwrap()
+        }
+
+        /// Returns the new version's fingerprint.
+        fn deploy(&self, files: &[(&str, &str)], is_forced: bool) -> String {
+            deploy(&self.lasting, &self.copy, &self.pack(files), is_forced).unwrap();
+            inspect(&self.lasting, &self.copy).unwrap().updated.unwrap()
+        }
+
+        fn follow(&self, desired: Option<&str>) -> io::Result<()> {
+            follow(&self.lasting, &self.copy, desired)
+        }
+
+        fn write(&self, name: &str, content: &str) {
+            fs::write(self.copy.join(name), content).unwrap();
+        }
+
+        fn read(&self, name: &str) -> String {
+            fs::read_to_string(self.copy.join(name)).unwrap_or_default()
+        }
+    }
+
+    #[test]
+    fn rollback_restores_deployed_files_and_keeps_what_a_program_wrote() {
+        let Some(site) = Fixture::new(&[("index", "one"), ("old", "old"), ("state", "seed")]) else { return };
+        let second = site.deploy(&[("index", "two"), ("added", "added"), ("state", "seed")], false);
+        site.write("cache", "cache");
+        site.write("state", "live");
+        let contents = || ["index", "old", "added", "cache", "state"].map(|name| site.read(name));
+        site.follow(None).unwrap();
+        assert_eq!(contents(), ["one", "old", "", "cache", "live"]);
+        site.follow(Some(&second)).unwrap();
+        assert_eq!(contents(), ["two", "", "added", "cache", "live"]);
+
+        site.write("added", "edited");
+        site.write("old", "own");
+        let error = site.follow(None).unwrap_err().to_string();
+        assert!(error.contains("site/added") && error.contains("site/old"), "{error}");
+        assert_eq!(contents(), ["one", "own", "edited", "cache", "live"]);
+    }
+
+    #[test]
+    fn rollback_of_a_forced_update_restores_only_the_overwritten_files() {
+        let Some(site) = Fixture::new(&[("index", "one")]) else { return };
+        site.write("index", "edited");
+        site.write("journal", "journal");
+        site.write("upload", &"a".repeat(2 << 20));
+        let second = site.deploy(&[("index", "two"), ("added", "added")], true);
+        fs::remove_file(site.copy.join("journal")).unwrap();
+        let contents = || ["index", "added", "journal"].map(|name| site.read(name));
+        site.follow(None).unwrap();
+        assert_eq!(contents(), ["edited", "", ""]);
+        site.follow(Some(&second)).unwrap();
+        assert_eq!(contents(), ["two", "added", ""]);
+        assert_eq!(site.read("upload").len(), 2 << 20);
+    }
+
+    #[test]
+    fn forced_update_keeps_files_that_the_archive_does_not_have() {
+        let Some(site) = Fixture::new(&[("index", "one"), ("key", "key")]) else { return };
+        let second = site.deploy(&[("index", "two")], true);
+        let contents = || ["index", "key"].map(|name| site.read(name));
+        assert_eq!(contents(), ["two", "key"]);
+        assert_eq!(archive::fingerprint(&site.copy).as_ref(), Some(&second));
+        assert!(inspect(&site.lasting, &site.copy).unwrap().is_untouched());
+        site.follow(None).unwrap();
+        assert_eq!(contents(), ["one", "key"]);
+        site.follow(Some(&second)).unwrap();
+        assert_eq!(contents(), ["two", "key"]);
     }
 }
