@@ -71,6 +71,9 @@ pub(super) fn resolve(
         }
         mounts::store_configs(context, &mut description, draft, before, None)?;
         draft.define(&description, flags, service_with_port)?;
+        if before.is_some() {
+            check_unset_variables(context, draft, flags)?;
+        }
         if flags.has("build") && !built.is_empty() {
             let platform = push::build_platform(&client, draft, flags, before)?;
             tool.build(&files, &built, platform.as_deref())?;
@@ -151,6 +154,14 @@ pub(super) fn resolve(
         ));
     }
     Ok(update)
+}
+
+/// Fails if the draft's definition would overwrite settings of the existing workload because variables are not set.
+pub(super) fn check_unset_variables(context: &Context, draft: &Draft, flags: &Flags) -> Result<(), Failure> {
+    let Some(definition) = draft.definition_base64.clone() else { return Ok(()) };
+    let differences = update::compare(&context.client()?, &draft.name, definition)?.differences;
+    let tool = Tool::new(context.load_config()?.config.workload.compose);
+    context.block_on(tool.check_unset_variables(&flags.compose(), &differences))
 }
 
 /// Asks before honoring `start-first` in a workload that has ignored it so far, because that workload was guaranteed

@@ -80,6 +80,28 @@ fn check_shows_only_specific_findings_and_lists_unset_variables_together() {
 }
 
 #[test]
+fn deploy_without_env_file_does_not_blank_variables() {
+    let Some(env) = new_env() else { return };
+    let files = |step: u32| {
+        project(&env, &format!("environment: {{ URL: 'pg://$SHOP_KEY@db', EXTRA: '$SHOP_EXTRA', STEP: '{step}' }}"))
+    };
+    let url = || env.engine(0).run("docker exec shop-web-1 sh -c 'echo $URL'");
+    let variables = write(&env, ".env", "SHOP_KEY=hush\n");
+    workload(&env, &format!("add shop {} --on ams-1 {SERVED}", files(1))).done();
+    // A variable that was never set does not block an update.
+    workload(&env, &format!("set shop {}", files(2))).done();
+
+    fs::remove_file(variables).unwrap();
+    let error = workload(&env, &format!("set shop {} --yes", files(3))).failed(3, "COMPOSE_INVALID");
+    assert!(error.contains("COMPOSE_ENV_FILES"), "{error}");
+    assert_eq!(url(), "pg://hush@db");
+
+    write(&env, ".env", "SHOP_KEY=\n");
+    workload(&env, &format!("set shop {}", files(3))).done();
+    assert_eq!(url(), "pg://@db");
+}
+
+#[test]
 fn the_error_for_env_file_names_the_variable_that_works() {
     let Some(env) = new_env() else { return };
     let variables = write(&env, ".env.production", "STAGE=production\n");

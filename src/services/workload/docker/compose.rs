@@ -6,6 +6,7 @@
 //! - `messages`: redacts the tool's errors and warnings
 //! - `files`: reads a project from its files
 //! - `omitted`: finds files that plain `docker compose` would also read
+//! - `unset`: rejects an update that overwrites settings with unset variables
 //! - `round_trip`: makes the tool's output valid as its input
 //! - `project`: converts the tool's output into a definition
 //! - `origin`: the files and profiles that a project was built from
@@ -31,5 +32,6 @@ mod start;
 #[cfg(test)]
 mod tests;
 mod tool;
+mod unset;
 
 pub use self::{start::start, tool::Tool};

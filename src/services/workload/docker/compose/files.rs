@@ -189,7 +189,11 @@ impl Source<'_> {
         Ok(response.pointer_mut("/services/a/environment").map(Value::take).unwrap_or_default())
     }
 
-    async fn canonical(&self, mut arguments: Vec<OsString>, input: &str) -> Result<(Value, Vec<String>), ToolError> {
+    pub(super) async fn canonical(
+        &self,
+        mut arguments: Vec<OsString>,
+        input: &str,
+    ) -> Result<(Value, Vec<String>), ToolError> {
         arguments.extend(["config", "--format", "json"].map(OsString::from));
         let result = self.tool.read(&arguments, input, self.running.is_none()).await?;
         // The tool escapes each `$` as `$$`, so that its output is valid input.
@@ -198,7 +202,7 @@ impl Source<'_> {
         Ok((model.ok_or_else(|| ToolError::Failed("its output is not valid JSON".to_owned()))?, result.warnings))
     }
 
-    fn arguments(&self, files: &[PathBuf], options: &[&str]) -> Vec<OsString> {
+    pub(super) fn arguments(&self, files: &[PathBuf], options: &[&str]) -> Vec<OsString> {
         let mut arguments: Vec<OsString> = options.iter().map(OsString::from).collect();
         if let Some((name, directory)) = &self.running {
             arguments.extend([format!("--project-name={name}").into(), option("--project-directory", directory)]);

@@ -46,12 +46,17 @@ const OUTPUT_BYTES_MAX: u64 = 8 << 20;
 const TRANSIENT_MESSAGES: [&str; 6] =
     ["Conflict.", "already exists", "Cannot connect", "connection reset", "during connect", "failed to connect"];
 
+/// A stand-in for the value of a variable. It is valid as text, as a number and as a port.
+const PLACEHOLDER: &str = "1";
+
 /// This host's Compose tool. It is located on each use, so it can be installed while the node is running.
 #[derive(Clone, Debug)]
 pub struct Tool {
     configured: Option<PathBuf>,
     /// Whether the containers will run on a different machine.
     pub(super) is_remote: bool,
+    /// The variables that are set to [`PLACEHOLDER`] while reading a project.
+    placeholders: Vec<String>,
 }
 
 /// An error from running the tool. The messages never contain values from a project's files.
@@ -72,7 +77,7 @@ pub(super) const INSTALL: &str = "Install Docker Compose 2 or later, or set work
 
 impl Tool {
     pub const fn new(configured: Option<PathBuf>) -> Self {
-        Self { configured, is_remote: false }
+        Self { configured, is_remote: false, placeholders: Vec::new() }
     }
 
     /// Sets whether the tool runs on a machine outside the cluster. If it does, that machine's proxy settings are not
@@ -81,6 +86,11 @@ impl Tool {
     #[must_use]
     pub fn afar(self, is_remote: bool) -> Self {
         Self { is_remote, ..self }
+    }
+
+    /// Returns a tool that reads projects with a placeholder in each of these variables.
+    pub(super) fn with_placeholders(&self, placeholders: Vec<String>) -> Self {
+        Self { placeholders, ..self.clone() }
     }
 
     /// Builds the images of these services with this machine's engine.
@@ -119,6 +129,7 @@ impl Tool {
             let kept = ["HOME", "PATH"].into_iter().filter_map(|name| Some((name, env::var_os(name)?)));
             command.env_clear().envs(kept);
         }
+        command.envs(self.placeholders.iter().map(|name| (name, PLACEHOLDER)));
         command.env_remove("DOCKER_CONTEXT").env("DOCKER_HOST", "unix:///dev/null").args(words);
         self.finish(command, input, READ_TIMEOUT).await
     }
