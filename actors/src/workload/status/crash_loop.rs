@@ -5,8 +5,8 @@ use postroad_cluster::{printable::cleaned, workload::limits::END_BYTES_MAX};
 
 use crate::component::StatusInput;
 
-/// Describes the crash loop with the latest failure, as a predicate. Returns `None` for a workload that is down, because
-/// its state already has a reason.
+/// Describes the crash loop with the latest failure, as a predicate. Returns `None` for a workload that is down,
+/// because its state already has a reason.
 pub(in crate::workload) fn describe_crash_loop(input: &StatusInput<'_>, status: &WorkloadStatus) -> Option<String> {
     if !matches!(status.state, WorkloadState::Running | WorkloadState::Degraded) {
         return None;
