@@ -6,6 +6,7 @@ use postroad_cluster::{
     command::Action,
     limits::{CALL_TIMEOUT, JOIN_ANSWER_TIMEOUT},
     node::{Effect, Event, Node, description::Description},
+    refusal::code,
     snapshot::{ActiveSnapshot, HeldSnapshot},
 };
 use postroad_runtime::{actor::EffectHandler, handle::Handle};
@@ -71,7 +72,8 @@ impl NodeHandler {
                     tracing::info!(%description, "the cluster accepted this node's configuration change");
                     Event::Described
                 }
-                Err(refusal) if refusal.code.kind().may_help_elsewhere() => {
+                // `TOO_MANY` is the control node's rate limit, which says nothing about the description.
+                Err(refusal) if refusal.code.kind().may_help_elsewhere() || refusal.code == code::TOO_MANY => {
                     tracing::debug!(%refusal, "cannot propose this node's configuration change yet");
                     Event::DescribeFailed
                 }

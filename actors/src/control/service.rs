@@ -367,14 +367,18 @@ impl ControlService {
             return ControlResponse::Refused(refusal);
         }
         let proposing = (!peer.roles.contains(&Role::Operator)).then(|| share.propose(self.context.node.now()));
-        let _proposing = match proposing.transpose() {
+        let mut proposing = match proposing.transpose() {
             Ok(proposing) => proposing,
             Err(refusal) => return ControlResponse::Refused(refusal),
         };
-        match client::propose(&self.context, command).await {
-            Ok(outcome) => ControlResponse::Outcome(outcome),
-            Err(refusal) => ControlResponse::Refused(refusal),
+        let result = client::propose(&self.context, command).await;
+        // A proposal that reached no leader cost no write, so it does not count toward the node's rate limit.
+        if let Some(recent) = &mut proposing
+            && result.as_ref().is_err_and(|refusal| refusal.code == code::NO_LEADER)
+        {
+            recent.pop_back();
         }
+        result.map_or_else(ControlResponse::Refused, ControlResponse::Outcome)
     }
 
     async fn handle_full_report(
