@@ -57,6 +57,10 @@ fn is_own(context: &NodeContext, address: &str, expect: ExpectedPeer) -> bool {
     if let Some(node) = expect.node {
         return node == context.me;
     }
+    // After this node has moved, another node may have the address that is still in the snapshot.
+    if context.settings.advertised.as_deref().is_some_and(|configured| configured != address) {
+        return false;
+    }
     let snapshot = context.snapshot();
     snapshot.is_some_and(|active| active.content.relays.get(&context.me).is_some_and(|own| own.address == address))
 }

@@ -28,7 +28,7 @@ use postroad_transport::join::{JoinError, SeedFailure};
 use crate::{
     control::{
         certificate::{self, KeyRenewal, RenewError},
-        search,
+        moved, search,
         service::ControlService,
     },
     identity::NodeIdentity,
@@ -133,13 +133,17 @@ pub struct TimeReset {
 
 impl NodeHandle {
     /// Points this node at a control node whose address it does not know, and returns all control nodes that the latter
-    /// lists.
+    /// lists. A control node uses the address for Raft too, until the cluster has committed it.
     ///
     /// # Errors
     /// Fails if no control node of this cluster responds at the address.
     pub async fn connect_control(&self, address: &str) -> Result<BTreeMap<NodeId, String>, Refusal> {
         let node = self.context();
         let control = self.control();
+        if moved::is_missing_members(control) {
+            let found = moved::connect(control, address).await?;
+            return Ok(collect::map([(found, address.to_owned())]));
+        }
         let identity = node.stored_identity();
         let mut connected = identity.controls.clone();
         connected.retain(|known, _| control.connections().contains_key(known));

@@ -31,7 +31,7 @@ use crate::{
     components::{Components, Statuses},
     context::NodeContext,
     control::{
-        broken_pairs,
+        broken_pairs, one_way,
         status::{LeaderFacts, known_releases},
     },
     problem::{ProblemAges, ProblemCollector},
@@ -79,6 +79,7 @@ pub fn status(components: &Components, facts: Option<LeaderFacts>, rows: &[Actor
     let renewals = renewals(node);
     let actors = actors(node, rows);
     let mut collector = ProblemCollector::new(seen, now);
+    one_way::report(&components.control, &input, &mut collector);
     parts.problems(&input, &mut collector);
     crate::disks::explain_outages(&disk_failures, &input, &mut collector);
     components.health.report_staleness(&mut collector);

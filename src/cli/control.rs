@@ -102,10 +102,12 @@ enum Verb {
         #[arg(long)]
         accept: bool,
     },
-    /// Point this host's node at a restored control node
+    /// Point this host's node at a control node that was restored or has a new address
     #[command(after_help = "Example: postroad control connect ams-1.example.com:9443\n\n\
                             Nodes find a restored control node automatically, either at the address of a lost \
-                            control node or through a relay. Use this command on a node where neither works.")]
+                            control node or through a relay. Use this command on a node where neither works.\n\n\
+                            If the cluster lost quorum because the addresses of its control nodes changed, run this \
+                            command on each control node, once for every new address.")]
     Connect {
         /// The control node's address
         #[arg(value_name = "HOST:PORT", value_parser = own_peer)]

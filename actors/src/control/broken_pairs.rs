@@ -9,7 +9,7 @@ use std::{
 use postroad_cluster::{
     control::{
         leader::Leader,
-        pairs::{BrokenPair, CutOff, Follower, ONE_WAY_BROKEN_AFTER, Paths},
+        pairs::{BrokenPair, CutOff, Follower, MissingReports, ONE_WAY_BROKEN_AFTER, Paths},
     },
     id::NodeId,
     limits::REPORT_STALE,
@@ -18,7 +18,7 @@ use postroad_core::collect::Collect;
 use postroad_raft::Consensus;
 use postroad_runtime::handle::Handle;
 
-use super::{ControlContext, status::ControlView};
+use super::{ControlContext, one_way, status::ControlView};
 use crate::{
     addresses,
     component::StatusInput,
@@ -35,14 +35,17 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(2);
 /// With fewer control nodes, there is no third node that could take over.
 const MEMBERS_MIN: usize = 3;
 
-/// Transfers leadership when this node is cut off from a follower that another voter can reach.
+/// Transfers leadership when this node is cut off from a follower that another voter can reach, or when no
+/// follower can connect to this node.
 pub(super) async fn move_leadership(context: Arc<ControlContext>, consensus: Consensus, actor: Handle<Leader>) {
     let mut leadership = consensus.leadership();
     let mut applied = consensus.applied();
     let mut cut_off = CutOff::default();
+    let mut missing = MissingReports::default();
     loop {
         if leadership.get().leader != Some(context.node.me) || consensus.state().issuers.len() < MEMBERS_MIN {
             cut_off = CutOff::default();
+            missing = MissingReports::default();
             applied.get();
             tokio::select! {
                 biased;
@@ -52,6 +55,15 @@ pub(super) async fn move_leadership(context: Arc<ControlContext>, consensus: Con
             continue;
         }
         sleep(&*context.node.clock, CHECK_INTERVAL).await;
+        if one_way::should_step_down(&context.node, &consensus, &actor, &mut missing) {
+            tracing::warn!("the other control nodes respond, but their reports do not arrive; transferring leadership");
+            // The new leader cannot connect to this node either, so the transfer may succeed without being confirmed.
+            if let Err(error) = consensus.step_down().await {
+                tracing::warn!(%error, "cannot confirm the leadership transfer");
+            }
+            missing = MissingReports::default();
+            continue;
+        }
         let Some(successor) = successor(&context.node, &consensus, &actor, &mut cut_off) else { continue };
         tracing::warn!(%successor, "cut off from a running control node; transferring leadership");
         if let Err(error) = consensus.transfer_leadership(successor).await {

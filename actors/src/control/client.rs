@@ -19,7 +19,7 @@ use postroad_cluster::{
     limits::{ADMIT_PAUSE, AWAIT_LEADER_TIMEOUT, CALL_TIMEOUT, DIAL_TIMEOUT, JOIN_ANSWER_TIMEOUT},
     refusal::{Refusal, code},
 };
-use postroad_core::level::Level;
+use postroad_core::{collect::StableSort, level::Level};
 use postroad_raft::{ProposeError, RaftTransport, Reply};
 use postroad_runtime::locks::lock;
 use postroad_transport::{
@@ -200,10 +200,12 @@ impl ControlClient {
     }
 }
 
-/// Looks up a control node's address in the cluster's state, falling back to this node's stored identity.
+/// Looks up a control node's address in the cluster's state, falling back to this node's stored identity. An
+/// operator may have replaced that address.
 fn address(context: &ControlContext, to: NodeId) -> Option<String> {
     let agreed = context.consensus.as_ref().and_then(|consensus| consensus.state().controls().remove(&to));
-    agreed.or_else(|| context.node.stored_identity().controls.remove(&to))
+    let recorded = agreed.or_else(|| context.node.stored_identity().controls.remove(&to))?;
+    Some(context.moved.resolve(to, recorded))
 }
 
 /// Carries Raft's messages through the client. It is a separate handle because the consensus owns its transport.
@@ -336,7 +338,10 @@ pub async fn propose_own(context: &ControlContext, action: Action) -> Result<(),
     let deadline = context.node.now().saturating_add(AWAIT_LEADER_TIMEOUT);
     let mut last_failure = "this node is not connected to any control node".to_owned();
     loop {
-        for (control, connection) in context.connections() {
+        // This node's own control service comes last, because it would only wait for a leader.
+        let mut connections: Vec<(NodeId, Connection)> = context.connections().into_iter().collect();
+        connections.stable_sort_by_key(|(control, _)| *control == context.node.me);
+        for (control, connection) in connections {
             let response = connection.call_at(context.level(), &request, JOIN_ANSWER_TIMEOUT).await;
             match response.map_err(ControlError::Call) {
                 Ok(ControlResponse::Outcome(Outcome::Refused(refusal))) => return Err(refusal),

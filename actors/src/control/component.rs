@@ -19,7 +19,7 @@ use super::{
     ControlContext,
     connections::ControlHandler,
     leader::LeaderHandler,
-    problems,
+    moved, problems,
     status::{self, Status},
 };
 use crate::{
@@ -53,6 +53,7 @@ impl Component for ControlContext {
         }
         let pinned = self.node.pinned_controls(after);
         let addresses = pinned.as_ref().unwrap_or(&after.content.controls);
+        moved::forget_committed(self, addresses);
         let is_unchanged = before.is_some_and(|before| before.content.controls == *addresses);
         if is_unchanged && self.node.stored_identity().controls == *addresses {
             return;

@@ -124,7 +124,8 @@ fn group(
         let hint = format!("Fix the cause on {name}. If the node does not recover automatically, restart it");
         collector.add(immediate(Severity::Failing, "CONTROL_STOPPED"), "control", message, hint);
     }
-    if control.leader.is_none() && !cut_off_from_leader(collector, control, reachable, input) {
+    let is_explained = collector.has("CONTROL_NO_LEADER");
+    if control.leader.is_none() && !is_explained && !cut_off_from_leader(collector, control, reachable, input) {
         let voters: Vec<&str> = control.voters().map(|member| member.name.as_str()).collect();
         let others = || control.voters().filter(|member| member.id != input.me);
         let unreachable = others().filter(|member| !reachable.contains(&member.id));
@@ -166,7 +167,8 @@ fn group(
         } else if !off.is_empty() {
             hint = format!(
                 "Check that these hosts are up and that their nodes are running: {}. If they are, check the network of \
-                 {me}. The cluster recovers automatically once a majority is connected. Only if the hosts are \
+                 {me}. The cluster recovers automatically once a majority is connected. If their addresses have \
+                 changed, run for each new address: postroad control connect HOST:PORT. Only if the hosts are \
                  permanently lost: {}stop the remaining control nodes and run on {me}: \
                  postroad control recover --lost {}",
                 some(&off),
@@ -477,7 +479,8 @@ fn connections(collector: &mut ProblemCollector<'_>, controls: &[ControlConnecti
         some(controls.iter().map(reason))
     );
     let hint = "Check that UDP traffic can reach the control nodes. On one of them, check that they are running: \
-        postroad control list. If the cluster was restored at a new address: postroad control connect HOST:PORT";
+        postroad control list. If the cluster was restored or moved to a new address: postroad control connect \
+        HOST:PORT";
     collector.add_own(persistent(Severity::Degraded, "CONTROL_UNREACHABLE"), "control", message, hint);
 }
 

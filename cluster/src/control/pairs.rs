@@ -18,6 +18,14 @@ const TRANSFER_AFTER: Duration = Duration::from_secs(5);
 /// and another 5 s to be reported.
 pub const ONE_WAY_BROKEN_AFTER: Duration = Duration::from_secs(25);
 
+/// How long the reports of all followers must be missing before the leader steps down. This is more than two report
+/// intervals, and less than the time after which the leader considers a node down.
+const REPORTS_MISSING_AFTER: Duration = Duration::from_secs(12);
+
+/// How long followers get to deliver their first report after an election or an outage. They may have to wait for a
+/// dial to time out first.
+const FIRST_REPORT_WAIT: Duration = Duration::from_secs(20);
+
 /// The recent reports of the control nodes.
 #[derive(Debug)]
 pub struct Paths<'a>(pub BTreeMap<NodeId, &'a FleetReport>);
@@ -113,6 +121,36 @@ impl CutOff {
     }
 }
 
+/// Detects a leader that accepts no connections. Raft keeps working, because the leader dials its followers, but no
+/// report or command reaches the leader.
+#[doc(hidden)]
+#[derive(Debug, Default)]
+#[non_exhaustive]
+pub struct MissingReports {
+    /// Since when the responding followers have formed a quorum without the leader.
+    quorum_since: Option<MonotonicTime>,
+}
+
+impl MissingReports {
+    /// Whether the leader should step down. `responding` has the other voters that acknowledge its Raft messages, each
+    /// with the time of its last report. `voters` is the number of all voters.
+    pub fn should_step_down(
+        &mut self,
+        now: MonotonicTime,
+        voters: usize,
+        responding: &BTreeMap<NodeId, Option<MonotonicTime>>,
+    ) -> bool {
+        // A successor could not reach this node, so it must be able to win without this node's vote.
+        if 2 * responding.len() <= voters {
+            self.quorum_since = None;
+            return false;
+        }
+        let since = *self.quorum_since.get_or_insert(now);
+        now.duration_since(since) >= FIRST_REPORT_WAIT
+            && responding.values().flatten().all(|heard| now.duration_since(*heard) >= REPORTS_MISSING_AFTER)
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -143,6 +181,27 @@ mod tests {
             let reports = reports(&marks);
             let pairs = Paths((1..).map(NodeId).zip(&reports).collect()).broken_pairs();
             let found: Vec<_> = pairs.iter().map(|pair| (pair.from.0, pair.to.0, pair.is_mutual)).collect();
+            assert_eq!(found, expected, "{what}");
+        }
+    }
+
+    // Each follower responds to Raft throughout, and reports until the given second.
+    #[test]
+    fn leader_steps_down_only_if_a_quorum_of_followers_responds_and_none_reports() {
+        for (what, voters, reports_until, expected) in [
+            ("healthy", 3, vec![Some(99), Some(99)], None),
+            ("the port is blocked", 3, vec![Some(28), Some(30)], Some(42)),
+            ("the port was blocked before the election", 3, vec![None, None], Some(20)),
+            ("one follower still reports", 3, vec![Some(30), Some(99)], None),
+            ("one of three voters is down", 3, vec![Some(30)], None),
+            ("two voters", 2, vec![Some(30)], None),
+            ("one of five voters is down", 5, vec![Some(30); 3], Some(42)),
+        ] {
+            let mut missing = MissingReports::default();
+            let found = (0..60_u64).find(|second| {
+                let heard = reports_until.iter().map(|last: &Option<u64>| last.map(|last| at(last.min(*second))));
+                missing.should_step_down(at(*second), voters, &(2..).map(NodeId).zip(heard).collect())
+            });
             assert_eq!(found, expected, "{what}");
         }
     }

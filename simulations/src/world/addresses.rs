@@ -31,6 +31,12 @@ impl World {
         self.hosts[index].settings.dns = Some(dns);
     }
 
+    /// Sets the address that a host advertises. Takes effect at the next start.
+    #[doc(hidden)]
+    pub fn advertise(&mut self, index: usize, address: String) {
+        self.hosts[index].settings.advertised = Some(address);
+    }
+
     /// Makes a host's name resolve to its second address, and its relay listen on all addresses from the next start.
     pub fn advertise_second_address(&mut self, index: usize) {
         let host = &mut self.hosts[index];

@@ -1,5 +1,7 @@
 //! Tests a leader and a follower that cannot reach each other, while all other paths work.
 
+mod addresses;
+
 use postroad_actors::{
     control::status::leader_facts,
     problem::ProblemAges,
