@@ -38,7 +38,7 @@ use crate::{
     cause::TermHistory,
     error::{ConsensusError, ProposeError, ReadError},
     level,
-    log::RaftLog,
+    log::{Appends, RaftLog},
     network::{self, MemberClients},
     options::{Options, RaftTransport, Timeouts},
     reassembly::Reassembly,
@@ -132,8 +132,14 @@ impl Consensus {
         level::check_level(&store, &state, reads)?;
         runtime::prepare(&entropy);
         let terms = Arc::new(TermHistory::new());
-        let log =
-            RaftLog { me, store, terms: Arc::clone(&terms), observer: observer.clone(), unsynced_vote: Arc::default() };
+        let log = RaftLog {
+            me,
+            store,
+            terms: Arc::clone(&terms),
+            observer: observer.clone(),
+            unsynced_vote: Arc::default(),
+            appends: watch::channel(Appends::default()).0,
+        };
         let corrupt = |error: io::Error| ConsensusError::Corrupt { found: error.to_string() };
         log.begin().map_err(corrupt)?;
         let is_behind = catching_up::begins_behind(&log).map_err(corrupt)?;

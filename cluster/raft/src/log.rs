@@ -26,6 +26,7 @@ use crate::{
     cause::TermHistory,
     options::Observer,
     types::{self, Entry, LogId, Types, Vote},
+    watch,
 };
 
 /// The log of this member. Clones share the same log.
@@ -37,6 +38,14 @@ pub(crate) struct RaftLog {
     pub(crate) observer: Option<Arc<dyn Observer>>,
     /// Used only by the injected fault [`crate::mutation::skip_vote_sync`].
     pub(crate) unsynced_vote: Arc<std::sync::Mutex<Option<Vec<u8>>>>,
+    pub(crate) appends: watch::Sender<Appends>,
+}
+
+/// Counts the appends to the store, which complete in order.
+#[derive(Clone, Copy, Default)]
+pub(crate) struct Appends {
+    submitted: u64,
+    completed: u64,
 }
 
 /// Converts a store error into an error that stops the member. openraft cannot recover from storage errors, and a
@@ -93,6 +102,13 @@ impl RaftLog {
         Ok(())
     }
 
+    /// Waits until every append that is pending now has completed.
+    pub(crate) async fn wait_for_pending_appends(&self) {
+        let mut appends = self.appends.subscription();
+        let submitted = appends.get().submitted;
+        appends.until(|appends| appends.completed >= submitted).await;
+    }
+
     /// Notifies the observer of the vote that this member starts with.
     pub(crate) fn begin(&self) -> io::Result<()> {
         let Some(observer) = &self.observer else { return Ok(()) };
@@ -136,7 +152,7 @@ impl RaftLog {
     }
 }
 
-/// Reads a range of entries in batches, so that a member that is far behind does not load them all into memory.
+/// Reads a range of entries in batches, so that only one batch at a time is in memory in its encoded form.
 struct EntryBatches {
     store: LogStore,
     next: u64,
@@ -261,7 +277,18 @@ impl RaftLogStorage<Types> for RaftLog {
         if let Some(vote) = self.unsynced_vote().take() {
             self.store.save_vote(vote, background_callback("vote")).map_err(failed)?;
         }
-        let done: Done = Box::new(move |result| callback.io_completed(result.map_err(failed)));
+        let appends = self.appends.clone();
+        appends.modify(|appends| {
+            appends.submitted += 1;
+            false
+        });
+        let done: Done = Box::new(move |result| {
+            callback.io_completed(result.map_err(failed));
+            appends.modify(|appends| {
+                appends.completed += 1;
+                true
+            });
+        });
         self.store.append(entries, done).map_err(failed)
     }
 

@@ -21,9 +21,11 @@ pub(super) fn begins_behind(log: &RaftLog) -> io::Result<bool> {
 
 impl Consensus {
     pub(super) fn allow_elections(&self) {
-        // An error means that the disk has failed, which stops the member anyway.
-        if self.0.log.store.set_catching_up(false).is_ok() {
-            self.0.raft.runtime_config().elect(true);
+        let config = self.0.raft.runtime_config();
+        // This runs after every heartbeat, and `elect` wakes openraft's main task. An error means that the disk has
+        // failed, which stops the member anyway.
+        if !config.is_elect_enabled() && self.0.log.store.set_catching_up(false).is_ok() {
+            config.elect(true);
         }
     }
 }

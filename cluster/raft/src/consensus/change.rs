@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use openraft::{
     BasicNode, ChangeMembers,
-    error::{ChangeMembershipError, ClientWriteError, ErrorSource, RaftError},
+    error::{ChangeMembershipError, ClientWriteError, ErrorSource, ForwardReason, RaftError},
 };
 use postroad_cluster::{
     id::NodeId,
@@ -37,6 +37,15 @@ fn refused(
             format!("the control plane rejected the change: {error}"),
             "List the members: postroad control list",
         )),
+    }
+}
+
+/// Whether openraft rejected a change only because no quorum has confirmed this leader yet.
+fn is_unconfirmed_leader(error: &ClientWriteError<Types>) -> bool {
+    match error {
+        ClientWriteError::ForwardToLeader(forward) => forward.reason == ForwardReason::LeaseExpired,
+        ClientWriteError::ChangeMembershipError(ChangeMembershipError::UncommittedLeaderLog(_)) => true,
+        _ => false,
     }
 }
 
@@ -181,7 +190,18 @@ impl Consensus {
     }
 
     async fn commit(&self, changes: Changes, retain: bool) -> Result<(), ChangeError> {
-        match timeout(limits::RAFT_CHANGE_TIMEOUT, self.0.raft.change_membership(changes, retain)).await {
+        // A new leader rejects changes until it has committed an entry of its own term.
+        let deadline = Instant::now() + self.election_wait();
+        let committing = async {
+            loop {
+                match self.0.raft.change_membership(changes.clone(), retain).await {
+                    Err(RaftError::APIError(error)) if is_unconfirmed_leader(&error) && Instant::now() < deadline => {}
+                    result => return result,
+                }
+                sleep(self.0.timeouts.heartbeat).await;
+            }
+        };
+        match timeout(limits::RAFT_CHANGE_TIMEOUT, committing).await {
             Ok(Ok(_)) => Ok(()),
             Ok(Err(RaftError::Fatal(fatal))) => Err(ChangeError::Stopped { why: stop_reason(&fatal) }),
             Ok(Err(RaftError::APIError(error))) => Err(match error {

@@ -19,7 +19,7 @@ use postroad_cluster::{
     state::ClusterState,
 };
 use postroad_core::codec;
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout};
 
 use super::{Consensus, stop_reason};
 use crate::{
@@ -170,8 +170,12 @@ impl Consensus {
         // A new leader reports no commit index, or an old one, until it has committed an entry of its own term.
         let is_present =
             last >= request.leader_commit && last.is_some_and(|last| types::log_position(&last).term == vote.term);
+        let is_heartbeat = request.entries.is_empty();
         Ok(match self.0.raft.append_entries(request).await? {
             Ok(_) => {
+                if is_heartbeat {
+                    self.wait_for_disk().await?;
+                }
                 if is_present {
                     self.allow_elections();
                 }
@@ -179,6 +183,15 @@ impl Consensus {
             }
             Err(AppendError::Conflict { .. }) => RaftResponse::Conflict,
             Err(AppendError::HigherVote(vote)) => RaftResponse::Newer { vote: types::vote_record(&vote) },
+        })
+    }
+
+    /// Delays the response to a heartbeat until earlier entries are durable, which openraft does not do. A member with
+    /// a stalled or full disk cannot help to commit anything, so the leader must not count it toward a live quorum.
+    async fn wait_for_disk(&self) -> Result<(), Failure> {
+        timeout(self.0.timeouts.heartbeat, self.0.log.wait_for_pending_appends()).await.map_err(|_| Failure {
+            code: code::STORE_BUSY.as_str(),
+            message: "earlier log entries are still waiting for the disk".to_owned(),
         })
     }
 

@@ -17,6 +17,7 @@ pub(crate) struct MemoryDisk(Arc<Mutex<Files>>);
 #[derive(Debug, Default)]
 struct Files {
     incarnation: u64,
+    is_stalled: bool,
     files: BTreeMap<String, Content>,
 }
 
@@ -34,6 +35,11 @@ struct MemoryFile {
 }
 
 impl MemoryDisk {
+    /// Keeps all later commits from starting.
+    pub(crate) fn stall(&self) {
+        lock(&self.0).is_stalled = true;
+    }
+
     pub(crate) fn crash(&self) {
         let mut files = lock(&self.0);
         files.incarnation += 1;
@@ -100,5 +106,9 @@ impl DiskFile for MemoryFile {
             content.synced.clone_from(&content.seen);
             Ok(())
         })
+    }
+
+    fn defer_commit(&self, _commit: Box<dyn FnOnce() + Send>) -> bool {
+        lock(&self.disk.0).is_stalled
     }
 }

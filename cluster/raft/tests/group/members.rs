@@ -134,6 +134,34 @@ fn rejects_removals_that_would_lose_quorum() {
 }
 
 #[test]
+fn voter_with_a_stalled_disk_does_not_count_toward_quorum() {
+    world(10, |world| async move {
+        let mut world = world.group(3).await;
+        world.stall_disk(node(3));
+        world.propose_some(1).await;
+        sleep(Duration::from_secs(1)).await;
+        let leader = world.member(node(1));
+        assert_eq!(code(leader.remove(node(2)).await), "QUORUM_WOULD_BE_LOST");
+        assert_eq!(code(leader.remove(node(3)).await), "ok");
+    });
+}
+
+#[test]
+fn new_leader_accepts_a_change_immediately() {
+    world(11, |world| async move {
+        let world = world.group(3).await;
+        let (leader, successor) = (world.member(node(1)), world.member(node(2)));
+        let mut leadership = successor.leadership();
+        let adding = async {
+            leadership.until(|now| now.leader == Some(node(2))).await.unwrap();
+            successor.add_learner(node(4), "n4:9443".to_owned()).await
+        };
+        let (transferred, added) = tokio::join!(leader.transfer_leadership(node(2)), adding);
+        assert_eq!((transferred, added), (Ok(node(2)), Ok(())));
+    });
+}
+
+#[test]
 fn leader_transfers_leadership_before_its_removal() {
     world(6, |world| async move {
         let mut world = world.group(3).await;

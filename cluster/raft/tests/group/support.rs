@@ -305,6 +305,10 @@ impl World {
         member.shutdown().await;
     }
 
+    pub(crate) fn stall_disk(&self, node: NodeId) {
+        self.disks[&node].stall();
+    }
+
     /// Restarts the node with an empty disk, like a control node that had another role in the meantime.
     pub(crate) async fn forget(&mut self, node: NodeId) {
         self.crash(node).await;
