@@ -9,10 +9,9 @@ const COMMIT: &str = "POSTROAD_COMMIT";
 /// The functions added to glibc after 2.35 that the binary would use if the linker found them. The binary would then
 /// fail to start with an older glibc. `.ci/packaging/glibc.sh` fails when one is missing here.
 ///
-/// The linker looks for `__wrap_NAME` in place of each. The standard library refers to the first three weakly, so it
-/// finds nothing, and falls back as it does with an older glibc. `src/main.rs` defines the last one.
-const NEWER_FUNCTIONS: [&str; 4] =
-    ["pidfd_getpid", "pidfd_spawnp", "posix_spawn_file_actions_addchdir", "__isoc23_strtol"];
+/// The linker looks for `__wrap_NAME` in place of each. The standard library refers to them weakly, so it finds
+/// nothing, and falls back as it does with an older glibc.
+const NEWER_FUNCTIONS: [&str; 3] = ["pidfd_getpid", "pidfd_spawnp", "posix_spawn_file_actions_addchdir"];
 
 fn main() {
     println!("cargo::rerun-if-env-changed={COMMIT}");

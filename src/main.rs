@@ -1,9 +1,6 @@
 //! The entry point of the `postroad` binary. It prepares the process and calls [`postroad::cli::main`], which parses
 //! the command line, runs the command and prints its result. `src/lib.rs` has an overview of the code.
 
-#[cfg(all(target_os = "linux", target_env = "gnu"))]
-use std::ffi::{c_char, c_int, c_long};
-
 /// Every read needs a large buffer. The system allocator returns each buffer's pages to the kernel and requests them
 /// again, which accounts for more than a tenth of the cost of a transfer. mimalloc avoids that.
 #[global_allocator]
@@ -16,6 +13,8 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 #[cfg(all(target_env = "gnu", target_feature = "crt-static"))]
 #[allow(unsafe_code, reason = "no crate has this function of <nss.h>")]
 fn use_built_in_name_services() {
+    use std::ffi::{c_char, c_int};
+
     // SAFETY: this is the declaration of <nss.h>: two pointers to C strings, and an int as the result. The function
     // is part of the static glibc that this build contains.
     unsafe extern "C" {
@@ -35,22 +34,6 @@ fn use_built_in_name_services() {
         let result = unsafe { __nss_configure_lookup(database.as_ptr(), services.as_ptr()) };
         assert_eq!(result, 0, "configuring {database:?} fails only if glibc is out of memory");
     }
-}
-
-/// Replaces `__isoc23_strtol`, through a linker flag in `src/build.rs`.
-///
-/// With GCC 15 and glibc 2.38 or later, the `strtol` calls that parse mimalloc's options resolve to that symbol. The
-/// two functions differ only for bases 0 and 2, and mimalloc uses base 10.
-#[cfg(all(target_os = "linux", target_env = "gnu"))]
-#[allow(unsafe_code, reason = "only a symbol of this name keeps the program from needing glibc 2.38")]
-// SAFETY: no library defines this name. The linker sends only calls of `__isoc23_strtol` here, and this is the
-// signature that <stdlib.h> gives that function.
-#[unsafe(no_mangle)]
-// SAFETY: the callers are C code that was written against `strtol`, so they keep its contract.
-unsafe extern "C" fn __wrap___isoc23_strtol(text: *const c_char, end: *mut *mut c_char, base: c_int) -> c_long {
-    // SAFETY: the arguments are passed on unchanged, to a function with the same contract: `text` ends in a null byte,
-    // and `end` is null or may be written.
-    unsafe { nix::libc::strtol(text, end, base) }
 }
 
 fn main() -> std::process::ExitCode {

@@ -22,7 +22,7 @@ find_needs() {
         # The linker picks a function's default version, marked @@. C code gets the __isoc23_ variant if there is one.
         readelf --wide --dyn-syms "$newer/libc.so.6" "$newer/libm.so.6" | old=$is_old awk '
             NR == FNR { sub(/@.*/, ""); used[$0]; next }
-            split($8, part, "@@") == 2 && part[2] !~ ENVIRON["old"] && part[1] != "__isoc23_strtol" {
+            split($8, part, "@@") == 2 && part[2] !~ ENVIRON["old"] {
                 sub(/^__isoc23_/, "", part[1])
                 if (part[1] in used) print $8
             }' <(imports | sed 's/^__isoc99_//') -
