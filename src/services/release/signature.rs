@@ -14,9 +14,6 @@ use postroad_cluster::{
 /// file is verified in memory.
 const LEGACY_BYTES_MAX: u64 = 64 << 20;
 
-/// The length of an Ed25519 signature.
-const SIGNATURE_BYTES: usize = 64;
-
 /// Formats a key ID the way minisign displays it.
 fn key_id(number: &[u8]) -> String {
     number.iter().rev().map(|byte| format!("{byte:02X}")).collect::<Vec<_>>().concat()
@@ -31,22 +28,16 @@ pub fn invalid(reason: &str) -> Refusal {
 /// The content of a `.minisig` file.
 pub struct Signature {
     parsed: SignatureBox,
-    /// Whether the trusted comment has trailing whitespace. minisign signs that whitespace, but the library strips it
-    /// before verifying.
-    has_padded_comment: bool,
 }
 
 impl Signature {
     /// # Errors
     /// Fails with `RELEASE_SIGNATURE_INVALID` if the text is not a minisign signature.
     pub fn parse(text: &str) -> Result<Self, Refusal> {
-        // The library panics if the trusted comment's signature is too short.
-        let comment_signature = text.lines().nth(3).and_then(|line| BASE64.decode(line.trim().as_bytes()).ok());
-        let parsed = comment_signature
-            .filter(|signature| signature.len() == SIGNATURE_BYTES)
-            .and_then(|_| SignatureBox::from_string(text).ok());
+        // Earlier releases can verify only Ed25519 signatures, and every node must reach the same result.
+        let parsed = SignatureBox::from_string(text).ok().filter(|parsed| parsed.algorithm() == KeyAlgorithm::Ed25519);
         let parsed = parsed.ok_or_else(|| invalid("the signature is truncated, or is not in minisign format"))?;
-        Ok(Self { parsed, has_padded_comment: text.lines().nth(2).is_some_and(|line| line.ends_with([' ', '\t'])) })
+        Ok(Self { parsed })
     }
 
     /// Returns the ID of the key that the signature claims to be from.
@@ -101,9 +92,7 @@ impl TrustedKeys {
         if self.0.iter().any(has_signed) {
             return Ok(());
         }
-        let padded =
-            if signature.has_padded_comment { ", possibly because its trusted comment ends in a space" } else { "" };
-        Err(invalid(&format!("the signature by key {} does not match the archive{padded}", signature.key())))
+        Err(invalid(&format!("the signature by key {} does not match the archive", signature.key())))
     }
 }
 
@@ -147,7 +136,7 @@ impl Signer {
     /// # Errors
     /// Fails if the text is not a minisign secret key.
     pub fn parse(text: &str) -> Result<Self, String> {
-        // The library's own parser is not used, because it requires a checksum that `minisign -G -W` leaves empty.
+        // The library's parsers for text require knowing in advance whether the key is encrypted.
         let bytes = text.lines().nth(1).and_then(|line| BASE64.decode(line.trim().as_bytes()).ok());
         let key = bytes.filter(|bytes| bytes.starts_with(b"Ed")).and_then(|bytes| SecretKey::from_bytes(&bytes).ok());
         key.map(Self).ok_or_else(|| "it is not a minisign secret key".to_owned())

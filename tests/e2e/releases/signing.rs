@@ -85,7 +85,7 @@ fn accepts_minisign_keys_and_signatures_in_both_formats() {
     let mut padded = Command::new("minisign");
     padded.args(["-S", "-s", "theirs.key", "-t", "x ", "-m"]).arg(&archive).current_dir(hosts.path(""));
     assert!(padded.output().unwrap().status.success());
-    assert!(verify(&hosts, &[public], &archive).failed(3, "RELEASE_SIGNATURE_INVALID").contains("ends in a space"));
+    verify(&hosts, &[public], &archive).done();
 
     hosts.cli(0, &format!("update sign {} --key {}", archive.display(), hosts.path("theirs.key").display())).done();
     minisign(&hosts, &format!("-V -H -P {public} -m {}", archive.display()), "");

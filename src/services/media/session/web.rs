@@ -17,8 +17,7 @@ pub const HTTP_3: &str = "h3";
 /// The HTTP/3 code for a clean close.
 const H3_NO_ERROR: u32 = 0x100;
 
-/// The maximum number of bytes that a client may send after its request. The capsule reader buffers everything that
-/// follows a malformed capsule.
+/// The maximum number of bytes that a client may send after its request.
 const CAPSULES_BYTES_MAX: u64 = 64 << 10;
 
 /// The WebTransport session of a connection. Each connection has only one.
