@@ -2,6 +2,7 @@
 
 mod follow;
 mod moments;
+mod revision;
 mod spellings;
 mod when;
 
@@ -23,7 +24,7 @@ use postroad_cluster::{
 use postroad_host::output::{format::now, progress::ProgressOutput, shell::quoted};
 use serde_json::json;
 
-use self::{moments::size, when::date};
+use self::{moments::size, revision::SkippedData, when::date};
 use crate::cli::{Context, confirm_by, read};
 
 #[derive(Debug, Args)]
@@ -140,11 +141,18 @@ impl Restore {
         for line in describe(status, point) {
             progress.line(line);
         }
+        let skipped = if self.to.is_none() { SkippedData::find(points, point) } else { None };
         // Loading images replaces nothing, so there is nothing to confirm.
         if self.to.is_none() && status.has_data {
             let host = standby.unwrap_or(owner);
             let mut loss = loss(name, point);
-            let mut lines = describe_revision(points, point, host);
+            let mut lines = Vec::new();
+            if let Some(SkippedData { places, advice }) = &skipped {
+                lines.extend(advice.lines().map(str::to_owned));
+                loss = format!("{loss}. The restore skips {places}");
+            } else {
+                lines.extend(revision::describe_other_images(points, point, host));
+            }
             if standby.is_some() {
                 lines.push(format!(
                     "The owner {owner} is unreachable. If it comes back before the restore, {name} starts there and \
@@ -171,29 +179,10 @@ impl Restore {
         let id = running.map(|restore| restore.id).or(accepted.entry).unwrap_or(accepted.as_of);
         let mut output = follow::follow(context, response, status, id, self.detach)?;
         output.data["moment"] = json!(point);
+        output.warnings.extend(skipped.map(|skipped| skipped.advice));
         // Without `--json`, the warnings were printed before the confirmation.
         Ok(if context.global.json { output.warn(moments::warnings(points)) } else { output })
     }
-}
-
-/// Warns if the restore point belongs to a revision with other images, because a restore does not roll back the
-/// application version.
-fn describe_revision(points: &RestorePoints<'_>, point: &Moment, host: &str) -> Vec<String> {
-    let name = &points.status.name;
-    let (Some(target), Some(current)) = (points.rollback_target(point), points.status.revision) else {
-        return Vec::new();
-    };
-    let effect = if points.missing_images(host).is_some() {
-        format!("cannot start afterwards, because {host} does not have the images of revision {current}")
-    } else {
-        format!("stays on revision {current}")
-    };
-    vec![
-        format!("This data was written by revision {target}. {name} {effect}"),
-        format!(
-            "To roll back to that revision, run this after the restore: postroad workload rollback {name} {target}"
-        ),
-    ]
 }
 
 /// Returns a workload's status, and the host that restores its data or images.

@@ -6,8 +6,8 @@ use postroad_cluster::{
     workload::{
         WorkloadAction,
         archivist::view::{ArchivistReport, ErrandReport, ErrandState},
-        change::ReplicaOrder::MoveTo,
-        data::{DataOrder::Promote, Origin},
+        change::ReplicaOrder::{MoveTo, Stop},
+        data::{DataOrder::Promote, DataRoot, Origin},
         restore::{RestoreAction, RestoreOrder, RestoreResult, RestoreSource, Restored},
     },
 };
@@ -15,7 +15,7 @@ use postroad_core::time::WallTime;
 
 use super::{
     backups::set,
-    bench::{A, B, C, Fixture, Reachability, process, shop},
+    bench::{A, B, C, Fixture, Reachability, container, process, shop},
 };
 
 const fn copy_on(node: NodeId) -> RestoreOrder {
@@ -191,5 +191,34 @@ fn owner_whose_data_was_reverted_can_be_replaced_or_accepted() {
             assert_eq!(fixture.data(Promote(chosen)), expected);
         }
         fixture.until(90, |fixture| fixture.ownership().since > since && fixture.runner() == Some(chosen));
+    }
+}
+
+#[test]
+fn replaced_volume_is_restored_after_a_stopped_workload_returns_to_it() {
+    for has_moved in [false, true] {
+        let mut fixture = Fixture::running(container(&[A, B], &["pg15"]));
+        fixture.act(set("/mnt/backups", 120)).unwrap();
+        fixture.put(container(&[A, B], &["pg17"])).unwrap();
+        fixture.until(120, |fixture| fixture.record().data_roots().len() == 1);
+        if has_moved {
+            fixture.order(MoveTo(B)).unwrap();
+            fixture.until(60, |fixture| fixture.runner() == Some(B));
+        }
+        fixture.order(Stop).unwrap();
+        fixture.until(90, |fixture| fixture.record().stopped.is_some());
+        if has_moved {
+            fixture.put(container(&[A, B], &["pg15"])).unwrap();
+        } else {
+            fixture.act(WorkloadAction::Rollback { name: shop(), revision: 1 }).unwrap();
+        }
+        order(&mut fixture, RestoreAction::Begin(backup("0123abcd"))).unwrap();
+        let id = fixture.record().restores.current.as_ref().unwrap().id;
+        let errand = Some(ErrandReport { id, state: ErrandState::Verified });
+        let host = if has_moved { B } else { A };
+        fixture.host(host).archivist = Some(ArchivistReport { errand, ..ArchivistReport::default() });
+        fixture.run(5);
+        let restore = fixture.record().restores.current.as_ref().unwrap();
+        assert!(restore.is_writing && restore.roots.contains(&DataRoot::Volume("pg15".to_owned())), "{restore:?}");
     }
 }

@@ -37,6 +37,9 @@ pub struct RevisionSummary {
     pub changed_secrets: Vec<String>,
     /// The revision to roll back to: this revision if it is proven, and otherwise its predecessor.
     pub rollback_target: Option<u32>,
+    /// Whether some of its data stayed on a former owner, in which case `workload rollback` rejects this revision.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub is_data_left_behind: bool,
 }
 
 impl RestoreHistory {
@@ -47,12 +50,14 @@ impl RestoreHistory {
         for revision in &history.revisions {
             let program = &revision.template.program;
             let target = if revision.proven.is_some() { Some(revision.number) } else { revision.previous };
+            let ownership = record.ownership.as_deref();
             revisions.push(RevisionSummary {
                 number: revision.number,
                 images: image_names(program),
                 data: program.data_roots().iter().map(ToString::to_string).collect(),
                 changed_secrets: changed_secrets(program, &record.spec.program),
                 rollback_target: target.filter(|number| records.can_roll_back(record, *number)),
+                is_data_left_behind: ownership.is_some_and(|owned| owned.stale_revisions.contains(&revision.number)),
             });
         }
         Self { cluster, timeline: history.timeline(), backups: record.backups.recorded.clone(), revisions }

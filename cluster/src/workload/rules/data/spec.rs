@@ -265,7 +265,11 @@ pub(crate) fn check_rollback(name: &Name, known: &WorkloadRecord, number: u32) -
         format!(
             "revision {number} of {name} needs data that was left on a former owner because it was no longer in use"
         ),
-        format!("Choose a later revision, or deploy a new one: postroad workload history {name}"),
+        format!(
+            "Choose a later revision: postroad workload history {name}. To restore a backup of revision {number}, stop \
+             the workload, deploy that version again with postroad workload set {name}, restore the backup, and only \
+             then start the workload"
+        ),
     ))
 }
 
