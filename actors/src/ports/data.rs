@@ -52,7 +52,8 @@ pub trait DataHost: Send + Sync + fmt::Debug + 'static {
         Box::pin(std::future::ready(true))
     }
 
-    /// The journals of single-file databases that are outside the data, and therefore in no copy.
+    /// The journals of single-file databases that are outside the data, and therefore in no copy. Also returns the
+    /// volatile data, which a database keeps only across a clean shutdown.
     #[doc(hidden)]
     fn uncopied_journals(&self, _wanted: DataRequest) -> Pending<Vec<StrayLink>> {
         Box::pin(std::future::ready(Vec::new()))

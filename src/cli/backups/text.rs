@@ -122,6 +122,11 @@ pub(super) fn warnings(page: &BackupPage, scope: Scope<'_>) -> Vec<String> {
         if let (Some(name), Some(held)) = (workload, &backup.held) {
             warnings.push(format!("{}\n  {}", held.summary(name), held.remedy(name)));
         }
+        if let Some(name) = workload {
+            for link in backup.stray_links.iter().filter(|link| link.is_volatile()) {
+                warnings.push(format!("workload {name}: {}\n  {}", link.summary(), link.remedy(name.as_str(), false)));
+            }
+        }
         if let Some(reason) = &backup.verification_skipped {
             warnings.push(format!("the last backup of {} was not verified: {reason}", subject(workload)));
         }
@@ -261,5 +266,13 @@ mod tests {
         assert!(text.starts_with("backed up the cluster: 2 KiB (9 B added to the repository) on a in 3 s\n"));
         assert!(text.contains("workload mail has not finished yet, because its data is being restored"), "{text}");
         assert!(text.contains("workload shop failed") && !text.contains("backed up workload shop"), "{text}");
+    }
+
+    #[test]
+    fn backup_with_unlogged_tables_has_a_warning() {
+        let backup = json!({ "stray_links": [{ "place": "/srv/db", "path": "unlogged-tables" }] });
+        let page = serde_json::from_value(json!({ "workloads": { "shop": backup } })).unwrap();
+        let text = warnings(&page, Scope::All).concat();
+        assert!(text.contains("loses all rows of unlogged tables") && text.contains("SET LOGGED"), "{text}");
     }
 }

@@ -11,7 +11,7 @@ use postroad_api::{
     Failure, Output, endpoint,
     restore_points::{RestorePoints, Selector},
     status::workload::{
-        WorkloadState, WorkloadStatus,
+        StrayLinkStatus, WorkloadState, WorkloadStatus,
         restore::{Moment, MomentKind, RestoreStatus},
     },
     types::{Workload, backups::WorkloadRestoreOrder},
@@ -153,6 +153,7 @@ impl Restore {
             } else {
                 lines.extend(revision::describe_other_images(points, point, host));
             }
+            lines.extend(volatile_losses(status, point));
             if standby.is_some() {
                 lines.push(format!(
                     "The owner {owner} is unreachable. If it comes back before the restore, {name} starts there and \
@@ -179,10 +180,20 @@ impl Restore {
         let id = running.map(|restore| restore.id).or(accepted.entry).unwrap_or(accepted.as_of);
         let mut output = follow::follow(context, response, status, id, self.detach)?;
         output.data["moment"] = json!(point);
+        output.warnings.extend(volatile_losses(status, point));
         output.warnings.extend(skipped.map(|skipped| skipped.advice));
         // Without `--json`, the warnings were printed before the confirmation.
         Ok(if context.global.json { output.warn(moments::warnings(points)) } else { output })
     }
+}
+
+/// Describes the data that a restore point does not preserve if it was taken while the workload was running. The files
+/// that a restore replaced are exempt, because they were saved after the workload had stopped.
+fn volatile_losses(status: &WorkloadStatus, point: &Moment) -> Vec<String> {
+    if point.kind == MomentKind::BeforeRestore {
+        return Vec::new();
+    }
+    status.volatile_data().into_iter().map(StrayLinkStatus::summary).collect()
 }
 
 /// Returns a workload's status, and the host that restores its data or images.
@@ -312,5 +323,16 @@ mod tests {
         assert!(lines[1].contains("until the next copy"), "{lines:?}");
         assert!(lines[2].ends_with("before the deletion is c2-a: 9 B in 2 files"), "{lines:?}");
         assert!(consequences(&status, "a")[0].ends_with("is stopped, and will remain stopped"));
+    }
+
+    #[test]
+    fn restore_warns_about_unlogged_tables_except_for_an_undo() {
+        let mut status = status("running");
+        let backup = json!({ "stray_links": [{ "place": "/srv/db", "path": "unlogged-tables" }] });
+        status.backup = serde_json::from_value(backup).unwrap();
+        for (kind, expected) in [(MomentKind::Backup, true), (MomentKind::BeforeRestore, false)] {
+            let text = volatile_losses(&status, &Moment { kind, ..Moment::default() }).concat();
+            assert_eq!(text.contains("/srv/db has unlogged PostgreSQL tables"), expected, "{text}");
+        }
     }
 }

@@ -4,6 +4,7 @@
 //! - `fitness`: the paths and file systems that are rejected
 //! - `users`: the containers that use the data
 //! - `sqlite`: databases whose journal is outside the data
+//! - `volatile`: databases that keep data only across a clean shutdown
 //! - `rights`: the user that the copier acts as
 //! - `measure`: estimates the cost of a copy
 //! - `scratch`: the temporary files of backups and restores
@@ -24,6 +25,7 @@ mod scratch;
 mod sqlite;
 mod staging;
 mod users;
+mod volatile;
 
 use std::{
     env::consts::ARCH,
@@ -441,9 +443,8 @@ impl DataHost for SystemData {
     }
 
     fn uncopied_journals(&self, request: DataRequest) -> Pending<Vec<StrayLink>> {
-        Box::pin(async move {
-            with_timeout(on_disk(move || Ok(sqlite::uncopied_journals(&request)))).await.unwrap_or_default()
-        })
+        let this = self.clone();
+        Box::pin(async move { with_timeout(this.find_uncopied(request)).await.unwrap_or_default() })
     }
 
     fn check_restorable(&self, request: DataRequest) -> Pending<Result<(), Error>> {

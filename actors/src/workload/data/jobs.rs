@@ -15,7 +15,7 @@ use postroad_cluster::{
     },
 };
 use postroad_copier::{CompletionCost, Ending, Error, Finished, Keeping, OutwardLink, Record, Role, Sending, Site};
-use postroad_core::time::WallTime;
+use postroad_core::{collect::StableSort as _, level::Level, time::WallTime};
 use postroad_runtime::handle::Handle;
 use tokio::sync::{MappedMutexGuard, MutexGuard, oneshot};
 
@@ -290,6 +290,12 @@ impl JobRunner {
         };
         let record = site.send(&files, &mut stream, sending).await?;
         stray.extend(stray_links(site.outward_links(), &view.roots, &view.program));
+        // A leader of release 0.4.0 would report volatile data as a symbolic link.
+        if self.workloads.node.snapshot().is_none_or(|snapshot| snapshot.content.level < Level(5)) {
+            stray.retain(|link| !link.is_volatile());
+        }
+        // Volatile data must not displace a finding that raises an alert.
+        stray.stable_sort_by_key(StrayLink::is_volatile);
         stray.truncate(STRAY_LINKS_MAX);
         self.custody.state().stray_links = stray;
         Ok(record)

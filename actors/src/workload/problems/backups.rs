@@ -115,7 +115,8 @@ fn held_backup(workload: &WorkloadStatus) -> Option<Finding> {
 /// Reports symlinks in a backup that point outside the data. This is skipped if there is a standby, because each copy
 /// already reports them under the same code.
 fn stray_links(workload: &WorkloadStatus) -> Option<Finding> {
-    let links = &workload.backup.as_ref()?.stray_links;
+    let mut links = workload.backup.as_ref()?.stray_links.clone();
+    links.retain(|link| !link.is_volatile());
     if links.is_empty() || workload.data.is_some() {
         return None;
     }

@@ -19,7 +19,8 @@ pub(super) fn cannot_start(workload: &WorkloadStatus) -> Option<(Kind, String, S
 }
 
 pub(super) fn stray_links(workload: &WorkloadStatus) -> Option<(Kind, String, String)> {
-    let links = &workload.data.as_ref()?.stray_links;
+    let mut links = workload.data.as_ref()?.stray_links.clone();
+    links.retain(|link| !link.is_volatile());
     if links.is_empty() {
         return None;
     }

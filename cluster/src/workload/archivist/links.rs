@@ -7,7 +7,44 @@ use crate::workload::{
     record::ProgramSpec,
 };
 
+/// The programs and images of Redis and Valkey.
+const REDIS_NAMES: [&str; 6] =
+    ["redis", "redis-server", "redis-stack", "redis-stack-server", "valkey", "valkey-server"];
+
+/// Where those images store their data.
+const REDIS_MOUNT_TARGET: &str = "/data";
+
+/// Whether a program's path or an image reference names Redis.
+fn is_redis(name: &str) -> bool {
+    let without_digest = name.split('@').next().unwrap_or_default();
+    let last = without_digest.rsplit('/').next().unwrap_or_default();
+    REDIS_NAMES.contains(&last.split(':').next().unwrap_or_default())
+}
+
 impl StrayLink {
+    /// The root has unlogged tables, which PostgreSQL empties during crash recovery.
+    #[doc(hidden)]
+    pub const UNLOGGED_TABLES: &'static str = "unlogged-tables";
+    /// The root has a Redis snapshot, and no append-only file.
+    #[doc(hidden)]
+    pub const REDIS_SNAPSHOT: &'static str = "redis-snapshot";
+    /// The root has neither of these files. Redis may run for an hour before it writes its first snapshot.
+    #[doc(hidden)]
+    pub const NO_APPEND_ONLY_FILE: &'static str = "no-append-only-file";
+
+    /// Describes volatile data. `kind` is one of the constants above.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn volatile(root: DataRoot, kind: &str) -> Self {
+        Self { root, path: kind.to_owned(), target: String::new() }
+    }
+
+    #[doc(hidden)]
+    #[must_use]
+    pub const fn is_volatile(&self) -> bool {
+        self.target.is_empty()
+    }
+
     /// Describes the journal of a root that is a single database file. Like a link's target, the journal is a file
     /// outside the root that the data depends on. Its name is the name of the database followed by `suffix`.
     #[doc(hidden)]
@@ -20,6 +57,9 @@ impl StrayLink {
     /// because it belongs to the image, which every host has.
     #[must_use]
     pub fn leaves_data(&self, program: &ProgramSpec, roots: &[DataRoot]) -> bool {
+        if self.is_volatile() {
+            return self.path != Self::NO_APPEND_ONLY_FILE || self.is_redis_directory(program, roots);
+        }
         if self.path.is_empty() {
             return self.journal_leaves_data(program, roots);
         }
@@ -55,6 +95,16 @@ impl StrayLink {
         })
     }
 
+    fn is_redis_directory(&self, program: &ProgramSpec, roots: &[DataRoot]) -> bool {
+        let Some(containers) = &program.containers else {
+            return roots.len() == 1 && program.command.first().is_some_and(|path| is_redis(path));
+        };
+        containers.mounts.iter().any(|mount| {
+            let runs_redis = containers.images.get(&mount.service).is_some_and(|image| is_redis(&image.reference));
+            runs_redis && self.is_in(mount) && mount.target == REDIS_MOUNT_TARGET
+        })
+    }
+
     fn is_in(&self, mount: &Mount) -> bool {
         match &self.root {
             DataRoot::Volume(name) => mount.origin != MountOrigin::Bind && mount.source == *name,
@@ -84,7 +134,7 @@ impl StrayLink {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::workload::container::ContainerSpec;
+    use crate::workload::container::{ContainerSpec, PinnedImage};
 
     fn link(root: DataRoot, target: &str) -> StrayLink {
         StrayLink { root, path: "pg_wal".to_owned(), target: target.to_owned() }
@@ -144,6 +194,30 @@ mod tests {
         for (target, leaves) in [("/wal/a", false), ("/opt/app", false), ("/var/lib/fast/a", true), ("../fast", true)] {
             let link = link(DataRoot::Volume("db".to_owned()), target);
             assert_eq!(link.leaves_data(&program, &program.data_roots()), leaves, "{target}");
+        }
+    }
+
+    #[test]
+    fn missing_append_only_file_matters_only_in_the_data_mount_of_redis() {
+        let link = StrayLink::volatile(DataRoot::Volume("db".to_owned()), StrayLink::NO_APPEND_ONLY_FILE);
+        for (reference, target, expected) in [
+            ("redis:7", "/data", true),
+            ("registry:5000/valkey/valkey:8@sha256:01", "/data", true),
+            ("redis:7", "/etc/redis", false),
+            ("redis/redisinsight", "/data", false),
+        ] {
+            let image = PinnedImage {
+                reference: reference.to_owned(),
+                digest: String::new(),
+                platform: String::new(),
+                upstream: None,
+                size: 0,
+            };
+            let mounts = vec![Mount { source: "db".to_owned(), target: target.to_owned(), ..Mount::default() }];
+            let containers =
+                ContainerSpec { images: [(String::new(), image)].into(), mounts, ..ContainerSpec::default() };
+            let program = ProgramSpec { containers: Some(containers), ..ProgramSpec::default() };
+            assert_eq!(link.leaves_data(&program, &program.data_roots()), expected, "{reference} {target}");
         }
     }
 }

@@ -104,11 +104,13 @@ impl Subject<'_> {
         }
         let program = spec.template().program;
         let stray = measured.outward_links.iter().filter(|link| link.leaves_data(&program, &roots));
-        for link in stray.take(STRAY_LINKS_MAX) {
-            let link = StrayLinkStatus::from(link);
-            let hint = link.remedy(name.as_str(), spec.containers.is_some());
-            found.push(finding("AVAILABILITY_NOT_COPYABLE", link.summary(), hint));
-        }
+        let (volatile, stray): (Vec<_>, Vec<_>) =
+            stray.map(StrayLinkStatus::from).partition(StrayLinkStatus::is_volatile);
+        let to_finding = |link: &StrayLinkStatus| {
+            finding("AVAILABILITY_NOT_COPYABLE", link.summary(), link.remedy(name.as_str(), spec.containers.is_some()))
+        };
+        found.extend(stray.iter().take(STRAY_LINKS_MAX).map(to_finding));
+        report.notes.extend(volatile.iter().map(to_finding));
         if data::has_standby(spec) { &mut report.found } else { &mut report.notes }.append(&mut found);
         // If there is a standby, the workload's status already reports this.
         if !data::has_standby(spec) && loses_quorum(client, owner) {

@@ -4,7 +4,7 @@ use postroad_api::{
     Failure, Output, endpoint,
     format::time_of_day,
     restore_points::{RestorePoints, Selector},
-    status::workload::{DataStatus, WorkloadStatus, restore::MomentKind},
+    status::workload::{DataStatus, StrayLinkStatus, WorkloadStatus, restore::MomentKind},
     types::{Workload, WorkloadDataOrder},
 };
 use postroad_client::plan::{
@@ -54,6 +54,7 @@ pub(in crate::cli::workload) fn promote(
         loss = format!("{loss}. It will stay down until {to} can start it");
     }
     if let Some(status) = before.status.as_ref().filter(|_| takes_copy) {
+        facts.extend(status.volatile_data().into_iter().map(StrayLinkStatus::summary));
         facts.extend(other_restore_points(status, to));
     }
     let progress = ProgressOutput::new(context.style, context.global.json);

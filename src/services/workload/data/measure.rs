@@ -8,7 +8,7 @@ use postroad_cluster::workload::{archivist::view::StrayLink, data::DataRoot};
 use postroad_copier::{Error, estimate};
 use postroad_host::system::{clock::BootClock, files::FileUser};
 
-use super::{LocatedRoot, MISSING_PLACEHOLDER, SystemData, on_disk, rights, sqlite, with_timeout};
+use super::{LocatedRoot, MISSING_PLACEHOLDER, SystemData, on_disk, rights, sqlite, volatile, with_timeout};
 use crate::workload::docker::mounts::users::Access;
 
 impl SystemData {
@@ -40,9 +40,15 @@ impl SystemData {
             fit.extend((is_there && found.refusal.is_none()).then_some(found));
         }
         let located = fit.clone();
-        let journals =
-            move || Ok(located.iter().filter_map(|found| sqlite::journal(&found.root, &found.path)).collect());
-        measured.outward_links = with_timeout(on_disk(journals)).await?;
+        let uncopied = move || {
+            let mut links = Vec::new();
+            for found in &located {
+                links.extend(sqlite::journal(&found.root, &found.path));
+                links.extend(volatile::find(&found.root, &found.path));
+            }
+            Ok(links)
+        };
+        measured.outward_links = with_timeout(on_disk(uncopied)).await?;
         let clock = BootClock::start().map_err(|error| Error::Failed(format!("could not start a clock: {error}")))?;
         let mut estimated = Err(Error::Unsound("none of the users in workload.users exists on this host".to_owned()));
         for user in self.users_for_measuring().await? {

@@ -14,6 +14,7 @@ pub struct StrayLinkStatus {
     /// The link's path within that volume or directory. If it is empty, `place` is a single database file, and `target`
     /// is the suffix of its journal.
     pub path: String,
+    /// The link's target. If it is empty, `path` names a kind of volatile data in `place`.
     pub target: String,
 }
 
@@ -29,10 +30,35 @@ impl From<&StrayLink> for StrayLinkStatus {
 }
 
 impl StrayLinkStatus {
+    /// Whether this is data that a database keeps only across a clean shutdown. It raises no alert, because caches use
+    /// such data on purpose.
+    #[doc(hidden)]
+    #[must_use]
+    pub const fn is_volatile(&self) -> bool {
+        self.target.is_empty()
+    }
+
+    /// Names the volatile data that is lost.
+    pub(super) fn volatile_loss(&self) -> &'static str {
+        if self.path == StrayLink::UNLOGGED_TABLES {
+            "all rows of unlogged tables"
+        } else {
+            "all Redis writes since its last snapshot"
+        }
+    }
+
     /// Describes the problem, as a sentence without a full stop.
     #[must_use]
     pub fn summary(&self) -> String {
         let Self { place, path, target } = self;
+        if self.is_volatile() {
+            let cause = if path == StrayLink::UNLOGGED_TABLES {
+                "has unlogged PostgreSQL tables"
+            } else {
+                "has no Redis append-only file"
+            };
+            return format!("{place} {cause}, so a promotion or a restore loses {}", self.volatile_loss());
+        }
         if path.is_empty() {
             return format!(
                 "{place} is a single SQLite file, and its {target} file is not copied, so a copy can miss committed \
@@ -46,6 +72,16 @@ impl StrayLinkStatus {
     #[doc(hidden)]
     #[must_use]
     pub fn remedy(&self, workload: &str, has_containers: bool) -> String {
+        if self.is_volatile() {
+            let step = if self.path == StrayLink::UNLOGGED_TABLES {
+                "To keep a table's rows in later copies and backups, run ALTER TABLE NAME SET LOGGED"
+            } else {
+                // Redis starts empty if the setting is only changed in its configuration.
+                "To keep those writes, run CONFIG SET appendonly yes in the running Redis and wait for the rewrite to \
+                 finish. Only then add that setting to its configuration"
+            };
+            return step.to_owned();
+        }
         if !self.path.is_empty() {
             return Self::next_step(workload, has_containers);
         }

@@ -4,6 +4,7 @@ use postroad_cluster::{printable::some, workload::limits::VOTERS_MIN};
 
 use super::{
     WorkloadState, WorkloadStatus,
+    stray_link::StrayLinkStatus,
     verdict::{Forecast, Outcome, Reason, Verdict},
 };
 
@@ -214,11 +215,34 @@ impl WorkloadStatus {
         sentences.join("; also, ")
     }
 
-    fn cost_of_promotion(&self) -> String {
-        match self.data.as_ref().and_then(|data| data.copy) {
-            Some(copy) => format!("losing the last {} of writes", copy.age()),
-            None => "losing its latest writes".to_owned(),
+    /// The data that a promotion or a restore loses, regardless of the age of the copy. The findings of the last backup
+    /// are included, because an unreachable owner reports nothing.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn volatile_data(&self) -> Vec<&StrayLinkStatus> {
+        let in_copy = self.data.iter().flat_map(|data| &data.stray_links);
+        let in_backup = self.backup.iter().flat_map(|backup| &backup.stray_links);
+        let mut found: Vec<&StrayLinkStatus> = Vec::new();
+        for link in in_copy.chain(in_backup).filter(|link| link.is_volatile()) {
+            if found.iter().all(|known| known.summary() != link.summary()) {
+                found.push(link);
+            }
         }
+        found
+    }
+
+    fn cost_of_promotion(&self) -> String {
+        let mut losses = vec![match self.data.as_ref().and_then(|data| data.copy) {
+            Some(copy) => format!("the last {} of writes", copy.age()),
+            None => "its latest writes".to_owned(),
+        }];
+        for link in self.volatile_data() {
+            let loss = link.volatile_loss().to_owned();
+            if !losses.contains(&loss) {
+                losses.push(loss);
+            }
+        }
+        format!("losing {}", losses.join(" and "))
     }
 
     fn standby_name(&self) -> &str {
@@ -288,6 +312,19 @@ mod tests {
         for (is_drained, expected) in [(true, "its standby b is drained"), (false, "b cannot start it yet")] {
             let status = status(&json!({ "standby": "b" }), &json!([{ "node": "b", "is_drained": is_drained }]));
             assert_eq!(status.describe_reason(&Reason::StandbyUnfit), expected);
+        }
+    }
+
+    #[test]
+    fn forecast_includes_the_data_that_no_copy_preserves() {
+        let forecast = Forecast { outcome: Outcome::Stops, successors: vec!["b".to_owned()], ..Forecast::default() };
+        for (kind, expected) in [
+            ("no-append-only-file", "of writes and all Redis writes since its last snapshot"),
+            ("unlogged-tables", "of writes and all rows of unlogged tables"),
+        ] {
+            let data = json!({ "copy": { "age_seconds": 5 }, "stray_links": [{ "place": "/srv/db", "path": kind }] });
+            let text = status(&data, &json!([])).describe(&forecast);
+            assert!(text.ends_with(expected), "{text}");
         }
     }
 }

@@ -18,8 +18,9 @@ use postroad_cluster::{
     },
 };
 use postroad_copier::is_system_link;
+use postroad_core::collect::StableSort as _;
 
-use crate::workload::data::{make_directory, sqlite};
+use crate::workload::data::{make_directory, sqlite, volatile};
 
 /// Calls `visit` for everything below `top` except directories. It fails if `top` is missing, which restic would skip.
 fn walk(top: &Path, mut visit: impl FnMut(&Path, &fs::Metadata) -> io::Result<()>) -> io::Result<()> {
@@ -76,7 +77,8 @@ impl Survey {
             self.add_stored(about);
             let relative = path.strip_prefix(top).unwrap_or(path).to_string_lossy();
             size.add_file(&relative, if about.is_file() { about.len() } else { 0 });
-            if about.is_symlink() && self.contents.stray_links.len() < STRAY_LINKS_MAX {
+            let links = &self.contents.stray_links;
+            if about.is_symlink() && links.iter().filter(|link| !link.is_volatile()).count() < STRAY_LINKS_MAX {
                 let target = fs::read_link(path)?.to_string_lossy().into_owned();
                 let link = StrayLink { root: root.clone(), path: relative.into_owned(), target };
                 if !is_system_link(&link.path, &link.target) && link.leaves_data(&data.program, &data.roots) {
@@ -85,6 +87,10 @@ impl Survey {
             }
             Ok(())
         })?;
+        let links = &mut self.contents.stray_links;
+        links.extend(volatile::find(root, top).into_iter().filter(|link| link.leaves_data(&data.program, &data.roots)));
+        // The log keeps only the first few, and volatile data must not displace a finding that raises an alert.
+        links.stable_sort_by_key(StrayLink::is_volatile);
         self.contents.roots.push(size);
         Ok(())
     }
