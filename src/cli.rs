@@ -257,7 +257,7 @@ mod tests {
         assert!(found.iter().any(|(words, _)| words == "config check"));
         for (words, command) in found {
             assert!(command.get_about().is_some(), "{words} has no description");
-            let help = command.get_after_help().map(ToString::to_string).unwrap_or_default();
+            let help = command.get_after_help().map_or_default(ToString::to_string);
             if command.has_subcommands() {
                 continue;
             }
@@ -265,7 +265,7 @@ mod tests {
             assert!(example.starts_with(&format!("postroad {words}")), "{words} has no example: {help:?}");
             let line = example.split(['>', '|']).next().unwrap_or_default();
             let parsed = Cli::try_parse_from(shlex::split(line).expect("the example has balanced quotes"));
-            assert!(parsed.is_ok(), "{example}: {}", parsed.err().map(|error| error.to_string()).unwrap_or_default());
+            assert!(parsed.is_ok(), "{example}: {}", parsed.err().map_or_default(|error| error.to_string()));
         }
     }
 }

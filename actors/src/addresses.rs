@@ -186,7 +186,7 @@ pub(crate) fn placement(registry: &ActorRegistry, workload: &Name) -> Option<Han
 /// The workloads that one of these supervisors has actors for.
 pub(crate) fn workloads(registry: &ActorRegistry, supervisor: &str) -> Vec<Name> {
     let found = SupervisorHandle::find(registry, supervisor);
-    found.map(|found| found.children()).unwrap_or_default().iter().filter_map(|id| id.parse().ok()).collect()
+    found.map_or_default(|found| found.children()).iter().filter_map(|id| id.parse().ok()).collect()
 }
 
 /// The relay service, on relays.

@@ -176,10 +176,7 @@ impl Component for Alerts {
 
     fn status(&self, _input: &StatusInput<'_>) -> AlertSummary {
         let integrations = if self.consensus.is_some() { self.sender.integrations() } else { BTreeSet::new() };
-        AlertSummary {
-            integrations,
-            failures: self.notifier().map(|notifier| status::failures(&notifier)).unwrap_or_default(),
-        }
+        AlertSummary { integrations, failures: self.notifier().map_or_default(|notifier| status::failures(&notifier)) }
     }
 
     fn problems(status: &AlertSummary, input: &StatusInput<'_>, collector: &mut ProblemCollector<'_>) {

@@ -180,7 +180,7 @@ impl Shared {
 
     /// Creates the behavior from the persisted state and the node's snapshot, without any handover state.
     fn behavior(&self, nodes: Nodes) -> DatabaseBalancer {
-        let memory = self.memory.as_ref().map(StateStore::load).unwrap_or_default();
+        let memory = self.memory.as_ref().map_or_default(StateStore::load);
         let mut balancer = DatabaseBalancer::new(self.config.settings.clone(), nodes, memory);
         balancer.agree(lock(&self.agreed_epochs).clone());
         balancer
@@ -419,7 +419,7 @@ impl BalancerHandle {
     /// The database epochs that this balancer has seen, and that the cluster has not agreed on yet.
     fn epochs_to_propose(&self) -> KnownEpochs {
         let published = self.database().and_then(|database| database.published());
-        published.map(|(database, _)| database.unagreed(self.shared.clock.now())).unwrap_or_default()
+        published.map_or_default(|(database, _)| database.unagreed(self.shared.clock.now()))
     }
 
     /// Returns the balancer's status.

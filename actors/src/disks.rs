@@ -76,7 +76,7 @@ impl Disks {
 
     async fn measure(&self) {
         let Some(meter) = &self.node.settings.disks else { return };
-        let data = self.node.snapshot().map(|snapshot| watched_data(&snapshot.content.workloads)).unwrap_or_default();
+        let data = self.node.snapshot().map_or_default(|snapshot| watched_data(&snapshot.content.workloads));
         let measured = meter.measure(data).await;
         *lock(&self.usage) = disks::bounded(&measured);
     }

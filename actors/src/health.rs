@@ -101,19 +101,19 @@ impl Health {
     /// The names of all routes.
     pub fn routes(&self) -> Vec<Name> {
         let accepted = self.node.snapshot();
-        accepted.map(|accepted| accepted.content.health.routes.keys().cloned().collect()).unwrap_or_default()
+        accepted.map_or_default(|accepted| accepted.content.health.routes.keys().cloned().collect())
     }
 
     /// Every route with its servers, from one snapshot.
     #[doc(hidden)]
     pub fn all_routes(&self) -> BTreeMap<Name, Vec<RouteServer>> {
-        self.node.snapshot().map(|accepted| accepted.content.health.routes.clone()).unwrap_or_default()
+        self.node.snapshot().map_or_default(|accepted| accepted.content.health.routes.clone())
     }
 
     /// Returns the addresses of the ingress host names. Only nodes with a DNS responder have them.
     #[doc(hidden)]
     pub fn name_lists(&self) -> NameLists {
-        self.node.snapshot().map(|accepted| accepted.content.health.ingress.names.clone()).unwrap_or_default()
+        self.node.snapshot().map_or_default(|accepted| accepted.content.health.ingress.names.clone())
     }
 
     /// Returns the status of the ingress host names. It is available only on control nodes.

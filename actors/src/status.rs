@@ -184,7 +184,7 @@ fn actors(node: &NodeContext, rows: &[ActorRow]) -> Actors {
             restart_in_ms: view.and_then(|view| view.restart_in_ms),
         }
     });
-    let restarts = |path: &str| node.registry.view(path).map(|view| view.history).unwrap_or_default();
+    let restarts = |path: &str| node.registry.view(path).map_or_default(|view| view.history);
     let now = node.wall();
     let warnings = rows.iter().filter_map(|row| warning(row, now, &restarts)).take(WARNINGS_MAX);
     Actors {
@@ -222,7 +222,7 @@ fn warning(row: &ActorRow, now: WallTime, restarts: &impl Fn(&str) -> Vec<Restar
         let mut history = restarts(&row.path);
         history.retain(|restart| restart.error != OPERATOR_RESTART);
         let count = history.iter().filter(recently).count();
-        let last = history.last().map(|restart| restart.error.as_str()).unwrap_or_default();
+        let last = history.last().map_or_default(|restart| restart.error.as_str());
         if count >= STORM {
             return warn("restarting", format!("restarted {count} times within a minute; last error: {last}"));
         }

@@ -294,7 +294,7 @@ impl Workloads {
 
     fn reports(&self) -> BTreeMap<Name, ReplicaReport> {
         let accepted = self.node.snapshot();
-        accepted.map(|accepted| self.replicas.reports(&accepted.content.workloads)).unwrap_or_default()
+        accepted.map_or_default(|accepted| self.replicas.reports(&accepted.content.workloads))
     }
 
     /// A workload as this node sees it.

@@ -101,7 +101,7 @@ impl Capability for Update {
     }
 
     fn view(records: &UpdateRecords, node: NodeId, _cluster: &dyn ClusterInfo) -> UpdateView {
-        records.run.as_ref().map(|run| UpdateView::for_node(run, node)).unwrap_or_default()
+        records.run.as_ref().map_or_default(|run| UpdateView::for_node(run, node))
     }
 
     fn check(records: &UpdateRecords, _cluster: &dyn ClusterInfo) -> Result<(), String> {

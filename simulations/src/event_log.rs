@@ -94,7 +94,7 @@ impl Inner {
         // Writing to a string does not fail.
         let _ = self.scratch.write_fmt(line);
         let mut hash = self.hash;
-        for byte in self.scratch.bytes().chain([b'\n']) {
+        for byte in self.scratch.bytes().chain(*b"\n") {
             hash = (hash ^ u64::from(byte)).wrapping_mul(0x0100_0000_01B3);
         }
         self.hash = hash;

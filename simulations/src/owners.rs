@@ -249,7 +249,7 @@ pub fn statuses(world: &World) -> Result<Vec<WorkloadStatus>, String> {
 fn workload_reports(world: &World) -> impl Iterator<Item = (usize, WorkloadReport)> {
     let leader = world.leader().and_then(|leader| world.hosts[leader].node.as_ref());
     let facts = leader.and_then(|node| leader_facts(node.control(), &ProblemAges::default()));
-    let reports = facts.map(|facts| facts.reports).unwrap_or_default();
+    let reports = facts.map_or_default(|facts| facts.reports);
     reports.into_iter().filter_map(move |(node, report)| Some((world.index_of(node)?, report.workloads)))
 }
 

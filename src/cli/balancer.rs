@@ -266,7 +266,7 @@ fn text(status: &BalancerStatus, style: Style) -> String {
         let totals = port.totals;
         let word = port.port.as_str();
         let failure_note =
-            port.failure.as_ref().map(|why| style.bad(format_args!(" · not listening: {why}"))).unwrap_or_default();
+            port.failure.as_ref().map_or_default(|why| style.bad(format_args!(" · not listening: {why}")));
         lines.push(format!(
             "  {word}  {} · {} forwarded, {} rejected{failure_note}",
             port.address, totals.passed, totals.refused

@@ -153,7 +153,7 @@ fn source(known: &CertificateStatus) -> String {
 /// Formats the expiry time: once if it is the same on all nodes, otherwise per node.
 fn expiry(known: &CertificateStatus, now: WallTime) -> String {
     let ends = || known.nodes.iter().filter_map(|node| Some((relative_time(node.expires?, now), &node.node)));
-    let first = known.expires.map(|at| relative_time(at, now)).unwrap_or_default();
+    let first = known.expires.map_or_default(|at| relative_time(at, now));
     if ends().all(|(end, _)| end == first) { first } else { some(ends().map(|(end, node)| format!("{end} on {node}"))) }
 }
 

@@ -112,7 +112,7 @@ fn show(loaded: &Loaded, context: &Context) -> Output {
     for (name, file) in &loaded.config.balancers {
         let key = format!("balancers.{name}");
         let value = file.display().to_string();
-        let from = loaded.file.as_ref().map(|file| file.display().to_string()).unwrap_or_default();
+        let from = loaded.file.as_ref().map_or_default(|file| file.display().to_string());
         table.row([&key, &value, &from]);
         data.push(json!({ "key": key, "value": value, "from": from }));
     }

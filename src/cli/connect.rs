@@ -94,7 +94,7 @@ fn contact(context: &Context) -> Result<Value, Failure> {
     let request = endpoint::CONTACT_PAGE.request();
     context.block_on(async {
         Ok(match timeout(CONTACT_TIMEOUT, client.fetch(&request)).await {
-            Ok(response) => response.map(|page| page.data).unwrap_or_default(),
+            Ok(response) => response.map_or_default(|page| page.data),
             Err(_) => json!(Contact::Silent),
         })
     })

@@ -168,7 +168,7 @@ impl Context {
     /// Returns a warning for each host that was skipped because it did not respond.
     pub(super) fn skipped(&self) -> Vec<String> {
         let hosts = self.route.get().and_then(|route| route.as_ref().ok()?.hosts());
-        hosts.map(|hosts| hosts.client.skipped()).unwrap_or_default()
+        hosts.map_or_default(|hosts| hosts.client.skipped())
     }
 
     /// Returns the trace of the last change request sent to the node.

@@ -288,8 +288,7 @@ fn remove(name: &Name, nodes: &[Name]) -> Result<Output, Failure> {
         Err(_) => None,
     };
     saved::remove(name)?;
-    let kept =
-        authority.map(|path| format!("\nThe authority file is still at {}", quoted_path(&path))).unwrap_or_default();
+    let kept = authority.map_or_default(|path| format!("\nThe authority file is still at {}", quoted_path(&path)));
     let human = format!("removed context {name}; the cluster is not affected{kept}");
     Ok(Output::new(json!({ "name": name, "hosts": [] }), human))
 }

@@ -108,7 +108,7 @@ fn findings(fleet: &Overview, diagnosis: &Diagnosis, notes: &[String]) -> Vec<Gr
     let mut open: Vec<_> = diagnosis.checks.iter().filter_map(|check| Some((rank(check.verdict)?, check))).collect();
     open.stable_sort_by_key(|((rank, ..), _)| *rank);
     let lines = open.iter().flat_map(|((_, word, style), check)| {
-        let relay = check.relay.as_ref().map(|relay| format!(" of {relay}")).unwrap_or_default();
+        let relay = check.relay.as_ref().map_or_default(|relay| format!(" of {relay}"));
         let lines = wrap(word, &format!("{}{relay}: {}", check.check, check.finding));
         lines.into_iter().map(|line| cell(line).style(*style))
     });

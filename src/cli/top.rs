@@ -48,7 +48,7 @@ impl Command {
     /// # Errors
     /// Fails if the node is unreachable.
     pub fn run(&self, context: &Context) -> Result<Output, Failure> {
-        let sort = self.sort.to_possible_value().map(|value| value.get_name().to_owned()).unwrap_or_default();
+        let sort = self.sort.to_possible_value().map_or_default(|value| value.get_name().to_owned());
         let request = endpoint::ACTORS_PAGE
             .request()
             .query("node", self.on.as_deref().unwrap_or_default())

@@ -42,7 +42,7 @@ pub fn unknown_values() -> Option<String> {
 /// Deserializes a response for a read-modify-write of its `spec`. Fails if the spec has fields or values that this
 /// release does not know, because writing it back would delete them.
 pub fn read_to_change<T: DeserializeOwned, Spec: DeserializeOwned>(output: &Output) -> Result<T, Failure> {
-    let unknown = tolerant::read::<Spec>(&output.data["spec"]).map(|(_, unknown)| unknown).unwrap_or_default();
+    let unknown = tolerant::read::<Spec>(&output.data["spec"]).map_or_default(|(_, unknown)| unknown);
     let lost = unknown.fields.into_iter().chain(unknown.values).collect::<Vec<_>>().join(", ");
     if !lost.is_empty() {
         return Err(Failure::refused(

@@ -94,7 +94,7 @@ impl Client {
     /// Explains why other hosts were skipped.
     #[doc(hidden)]
     pub fn skipped(&self) -> Vec<String> {
-        self.connector.remote().map(Remote::skipped).unwrap_or_default()
+        self.connector.remote().map_or_default(Remote::skipped)
     }
 
     /// Opens a raw connection to the API, for callers that only proxy bytes.
@@ -123,7 +123,7 @@ impl Client {
     /// Sends a change that fails with `PLAN_STALE` if its subject is not at the version from [`Self::expecting`].
     #[doc(hidden)]
     pub fn send_if_unchanged<A>(&self, request: Request<A>) -> Result<Output, Failure> {
-        let expected = self.expected_version.map(|version| version.to_string()).unwrap_or_default();
+        let expected = self.expected_version.map_or_default(|version| version.to_string());
         self.send(request.query("expected", &expected))
     }
 
@@ -269,7 +269,7 @@ impl Client {
 }
 
 fn without_tag(response: Tagged) -> Output {
-    response.map(|(output, _tag)| output).unwrap_or_default()
+    response.map_or_default(|(output, _tag)| output)
 }
 
 fn too_old(unknown: &Failure) -> Failure {

@@ -105,7 +105,7 @@ async fn switch(stream: UnixStream, request: Request<Full<Bytes>>, place: &str) 
 
 /// The identity of the user to send with a request over ssh. It is empty for local requests.
 fn user(connector: &Connector) -> String {
-    connector.remote().map(|_| remote::user()).unwrap_or_default()
+    connector.remote().map_or_default(|_| remote::user())
 }
 
 /// Builds a request, omitting headers that have an empty value.
@@ -124,7 +124,7 @@ fn request(
         request = request.header(name, *value);
     }
     request
-        .body(Full::new(body.map(|body| Bytes::from(body.to_string())).unwrap_or_default()))
+        .body(Full::new(body.map_or_default(|body| Bytes::from(body.to_string()))))
         .map_err(|error| Failure::usage(format!("{address:?} is not a valid API path: {error}")))
 }
 

@@ -253,7 +253,7 @@ impl Fleet {
             }
             if Instant::now() > until {
                 let response =
-                    status_result.err().map(|failure| format!("; last error: {}", failure.message)).unwrap_or_default();
+                    status_result.err().map_or_default(|failure| format!("; last error: {}", failure.message));
                 let message = format!("timed out after {} s waiting until {what}{response}", limit.as_secs());
                 return Err(self.with_log(Failure::failed("DEMO_WAITED", message), name));
             }
@@ -402,7 +402,7 @@ fn make_directory() -> Result<PathBuf, Failure> {
             }
         }
     }
-    let why = last.map(|error| error.to_string()).unwrap_or_default();
+    let why = last.map_or_default(|error| error.to_string());
     Err(Failure::failed("DEMO_DIRECTORY", format!("could not create a directory in {}: {why}", base.display()))
         .hint("Set TMPDIR to a writable directory"))
 }

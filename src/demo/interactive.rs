@@ -59,7 +59,7 @@ pub async fn stay(
             }
         }
         let faults = traffic.faults();
-        let first = faults.first().map(|fault| fault.message().to_owned()).unwrap_or_default();
+        let first = faults.first().map_or_default(|fault| fault.message().to_owned());
         let count = faults.len().min(flows as usize);
         let broke = format!("{count} of {flows} flows broke, as expected when the node at one end dies: {first}");
         progress.line(wrap(&format!("  {} ", progress.style().bad("✗")), &broke).join("\n"));

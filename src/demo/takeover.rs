@@ -137,7 +137,7 @@ pub(super) async fn show(fleet: &mut Fleet, progress: &ProgressOutput) -> Result
         story::warning(progress, &format!("no workload is shown: {why}"));
         return Ok(None);
     }
-    let node = added.replicas.first().map(|replica| replica.node.clone()).unwrap_or_default();
+    let node = added.replicas.first().map_or_default(|replica| replica.node.clone());
     story::note(
         progress,
         &format!("{node} runs the web server {SERVICE}, and a client on {CONSUMER} sends it ten requests per second"),

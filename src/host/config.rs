@@ -409,7 +409,7 @@ fn text<'a>(settings: &'a [Setting], section: &str, name: &str) -> Option<&'a st
 }
 
 fn path(settings: &[Setting], section: &str, name: &str) -> PathBuf {
-    text(settings, section, name).map(PathBuf::from).unwrap_or_default()
+    text(settings, section, name).map_or_default(PathBuf::from)
 }
 
 fn number(settings: &[Setting], section: &str, name: &str) -> u64 {

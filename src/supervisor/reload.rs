@@ -303,7 +303,7 @@ impl Supervisor {
         if step.phase == Phase::Leaving {
             return;
         }
-        let program = step.setup.as_ref().map(|setup| setup.program.path.clone()).unwrap_or_default();
+        let program = step.setup.as_ref().map_or_default(|setup| setup.program.path.clone());
         let cause = candidate.failure.take().unwrap_or_else(|| unexplained_exit(&program, status));
         self.finish_reload(Outcome::Refused, Some(cause));
     }
@@ -437,7 +437,7 @@ impl Supervisor {
 
     /// Logs the outcome of a reload, and records on disk which binary the node should start from now on.
     fn log_and_store_outcome(&self, choice: Option<&Choice>, outcome: Outcome, cause: Option<&Cause>) {
-        let reason = cause.map(|cause| cause.reason.clone()).unwrap_or_default();
+        let reason = cause.map_or_default(|cause| cause.reason.clone());
         let release = &self.state.current.release;
         let settled = match outcome {
             Outcome::Refreshed => Ending::Healthy,

@@ -375,7 +375,7 @@ pub(crate) struct Histogram([u32; 32]);
 impl Histogram {
     fn add(&mut self, duration: Duration) {
         let us = u64::try_from(duration.as_micros()).unwrap_or(u64::MAX);
-        let bucket = (u64::BITS - us.leading_zeros()).min(31) as usize;
+        let bucket = us.bit_width().min(31) as usize;
         self.0[bucket] = self.0[bucket].saturating_add(1);
     }
 

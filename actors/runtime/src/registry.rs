@@ -305,7 +305,7 @@ impl ActorRegistry {
             .and_then(|record| record.actor.clone().as_any().downcast::<A>().ok())
             .filter(|known| fits(known))
             .unwrap_or_else(|| Arc::new(new()));
-        let last = known.as_ref().map(|record| record.position.clone()).unwrap_or_default();
+        let last = known.as_ref().map_or_default(|record| record.position.clone());
         if let Some(parent) = supervisor.as_ref().and_then(|supervisor| table.records.get_mut(supervisor)) {
             if parent.position.children.get(&last.order).is_some_and(|child| child == path) {
                 parent.position.children.remove(&last.order);

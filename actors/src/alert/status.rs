@@ -48,14 +48,14 @@ pub(super) fn alerts(state: &ClusterState, notifier: Option<&Notifier>, now: Wal
         at: message.at,
         count: message.count,
     });
-    let omitted = notifier.map(Notifier::omitted).unwrap_or_default().into_iter();
+    let omitted = notifier.map_or_default(Notifier::omitted).into_iter();
     Alerts {
         now,
         open,
         waiting: waiting.collect(),
         lost: records.lost,
         omitted: omitted.map(|(node, count)| OmittedProblems { node, count }).collect(),
-        failures: notifier.map(failures).unwrap_or_default(),
+        failures: notifier.map_or_default(failures),
         integrations: notifier.map(|notifier| notifier.integrations.clone()),
     }
 }

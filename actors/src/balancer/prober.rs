@@ -29,7 +29,7 @@ pub(super) struct ProberHandler {
 
 impl ProberHandler {
     pub(super) fn new(shared: &Shared, node: String, listed: String) -> Self {
-        let memory = shared.memory.as_ref().map(StateStore::load).unwrap_or_default();
+        let memory = shared.memory.as_ref().map_or_default(StateStore::load);
         let remembered = memory.nodes.get(&node).filter(|kept| kept.listed == listed).map(|kept| kept.address);
         let probing = Arc::new(Probing {
             clock: Arc::clone(&shared.clock),

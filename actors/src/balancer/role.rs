@@ -127,7 +127,7 @@ impl Balancers {
                 .map(|(name, balancer)| (name.clone(), (Arc::clone(&balancer.handle), balancer.changed)))
                 .collect()
         };
-        let assigned = self.node.snapshot().map(|accepted| accepted.content.balancers.clone()).unwrap_or_default();
+        let assigned = self.node.snapshot().map_or_default(|accepted| accepted.content.balancers.clone());
         let mut names: Vec<&Name> = self.configs.keys().chain(assigned.keys()).chain(running.keys()).collect();
         names.stable_sort();
         names.dedup();

@@ -213,7 +213,7 @@ mod tests {
         let hosts = [(host.to_owned(), served.clone())].into();
         let situation = Situation { records: &records, hosts: &hosts, reports: &reports, now: WallTime(day * DAY) };
         let (status, _) = describe(&situation, host, &served, &|_| "edge".to_owned());
-        status.problem.zip(status.hint).map(|(problem, hint)| format!("{problem}. {hint}")).unwrap_or_default()
+        status.problem.zip(status.hint).map_or_default(|(problem, hint)| format!("{problem}. {hint}"))
     }
 
     #[test]

@@ -107,7 +107,7 @@ pub(super) fn is_reachable(node: &NodeContext, control: NodeId) -> bool {
 
 /// Returns the other control nodes that this node can reach.
 pub(super) fn reachable_controls(context: &ControlContext) -> BTreeSet<NodeId> {
-    let controls = context.group().map(|group| group.state().controls()).unwrap_or_default();
+    let controls = context.group().map_or_default(|group| group.state().controls());
     let node = &context.node;
     controls.into_keys().filter(|control| *control != node.me && is_reachable(node, *control)).collect_set()
 }
@@ -120,7 +120,7 @@ pub(crate) fn can_lose(control: &ControlView, problems: &[Problem]) -> u64 {
 
 /// Reports each broken pair. Returns the nodes of the pairs that have lasted long enough to be shown.
 pub(super) fn report(collector: &mut ProblemCollector<'_>, input: &StatusInput<'_>) -> BTreeSet<NodeId> {
-    let controls = input.agreed.as_ref().map(|state| state.controls()).unwrap_or_default();
+    let controls = input.agreed.as_ref().map_or_default(|state| state.controls());
     let reports = controls.keys().filter_map(|id| Some((*id, input.reports.get(id)?)));
     let mut affected = BTreeSet::new();
     for BrokenPair { from, to, is_mutual } in Paths(reports.collect_map()).broken_pairs() {

@@ -172,7 +172,7 @@ impl ControlClient {
 
     /// Returns each node's release, merged from this control node and all others that respond in time.
     pub async fn announcements(self: &Arc<Self>, context: &ControlContext) -> Announcements {
-        let controls = context.group().map(|group| group.state().controls()).unwrap_or_default();
+        let controls = context.group().map_or_default(|group| group.state().controls());
         let mut pending_calls = JoinSet::new();
         for other in controls.into_keys().filter(|other| *other != context.node.me) {
             let client = Arc::clone(self);

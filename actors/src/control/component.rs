@@ -66,7 +66,7 @@ impl Component for ControlContext {
 
     fn report(&self, report: &mut FleetReport) {
         report.snapshot = self.node.snapshot().map_or(Version(0), |accepted| accepted.header.version);
-        let unreadable = self.node.current_signed_snapshot().map(|held| held.unreadable).unwrap_or_default();
+        let unreadable = self.node.current_signed_snapshot().map_or_default(|held| held.unreadable);
         report.unreadable = unreadable.iter().map(ToString::to_string).collect();
         report.clock_ahead_seconds = self.node.clock.host_ahead_seconds();
     }

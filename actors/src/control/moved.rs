@@ -29,7 +29,7 @@ impl MovedControls {
 
 /// The addresses of the control nodes in the Raft state.
 fn agreed_addresses(context: &ControlContext) -> BTreeMap<NodeId, String> {
-    context.group().map(|group| group.state().controls()).unwrap_or_default()
+    context.group().map_or_default(|group| group.state().controls())
 }
 
 /// Whether this is a member of the Raft group that has no leader or cannot reach another member.

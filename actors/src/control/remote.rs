@@ -150,7 +150,7 @@ pub(crate) async fn call_from_control(
             "Try again",
         ));
     };
-    let controls = context.consensus.as_ref().map(|consensus| consensus.state().controls()).unwrap_or_default();
+    let controls = context.consensus.as_ref().map_or_default(|consensus| consensus.state().controls());
     if controls.contains_key(&node) {
         // If the path to that control node is broken, all control nodes are asked below.
         if passed_on || broken_pairs::is_reachable(&context.node, node) {

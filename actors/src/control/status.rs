@@ -178,7 +178,7 @@ fn nodes(input: &StatusInput<'_>) -> Vec<NodeSummary> {
             heard_ms: input.heard.get(id).map(|heard| input.now.since(*heard).as_millis() as u64),
             release: input.releases.get(id).map(|release| release.version.clone()),
             level: input.releases.get(id).map(|release| release.level),
-            disks: report.map(|report| postroad_cluster::disks::bounded(&report.disks)).unwrap_or_default(),
+            disks: report.map_or_default(|report| postroad_cluster::disks::bounded(&report.disks)),
         }
     };
     state.nodes.iter().map(fact).collect()

@@ -119,7 +119,7 @@ async fn open_remote(
     node: NodeId,
     is_passed_on: bool,
 ) -> Result<Box<dyn PeerStream>, Refusal> {
-    let controls = context.consensus.as_ref().map(|consensus| consensus.state().controls()).unwrap_or_default();
+    let controls = context.consensus.as_ref().map_or_default(|consensus| consensus.state().controls());
     if controls.contains_key(&node) {
         if !is_passed_on && !broken_pairs::is_reachable(&context.node, node) {
             for third in broken_pairs::reachable_controls(context) {

@@ -74,7 +74,7 @@ pub(super) fn answered(node: &NodeContext) -> BTreeMap<Name, Target> {
         );
         None
     });
-    kept.map(|view| view.targets).unwrap_or_default()
+    kept.map_or_default(|view| view.targets)
 }
 
 fn remember(node: &NodeContext, targets: BTreeMap<Name, Target>) {

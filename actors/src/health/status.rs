@@ -49,7 +49,7 @@ pub(super) fn summary(input: &StatusInput<'_>) -> HealthSummary {
 /// state.
 #[must_use]
 pub fn servers(state: &ClusterState, judge: Option<&Judge>, now: MonotonicTime, wall: WallTime) -> Vec<ServerHealth> {
-    let independent = judge.map(|judge| judge.agreed.independent_probers()).unwrap_or_default();
+    let independent = judge.map_or_default(|judge| judge.agreed.independent_probers());
     let view = HealthView { state, judge, independent, now, wall };
     let mut servers: Vec<_> = state.health.servers.iter().map(|(name, record)| view.server(name, record)).collect();
     servers.stable_sort_by(|one, other| (one.state, &one.name).cmp(&(other.state, &other.name)));
@@ -91,7 +91,7 @@ impl HealthView<'_> {
             clears: clears(record, self.wall),
             no_data: self.judge.is_some_and(|judge| judge.last.no_data.contains(name)),
             independent: self.independent.get(name).copied(),
-            probers: self.judge.map(|judge| self.observations(judge, name)).unwrap_or_default(),
+            probers: self.judge.map_or_default(|judge| self.observations(judge, name)),
             host: spec.node.and_then(|node| self.host(node, name)),
         }
     }

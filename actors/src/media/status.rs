@@ -45,7 +45,7 @@ fn version(published: &Published, agent: &Agent) -> VersionStatus {
         at: published.at,
         reason: published.reason.clone(),
         used_by: users.map(|(balancer, _)| balancer.clone()).collect(),
-        after_ms: rollout.map(|rollout| rollout.after_ms.clone()).unwrap_or_default(),
+        after_ms: rollout.map_or_default(|rollout| rollout.after_ms.clone()),
         slowest: published.slowest.clone().or_else(|| rollout.and_then(Rollout::slowest)),
     }
 }

@@ -101,7 +101,7 @@ impl Component for RelaysContext {
     fn report(&self, report: &mut FleetReport) {
         self.report_sessions(report);
         let service = addresses::relay_service(&self.node.registry).and_then(|service| service.published());
-        report.lost_sessions = service.map(|(relay, _)| relay.lost_sessions(self.node.now())).unwrap_or_default();
+        report.lost_sessions = service.map_or_default(|(relay, _)| relay.lost_sessions(self.node.now()));
         let (loads, circuits, narrow_paths) = self.loads_and_circuits();
         report.loads = loads;
         report.circuits = circuits;

@@ -62,13 +62,13 @@ impl Pairs {
 
     /// The role of each relay for a peer; empty unless this node dials it.
     pub fn ratings(&self, now: MonotonicTime, peer: NodeId) -> Vec<RatedRelay> {
-        self.state(peer).map(|pair| pair.rebalancing.assignment.ratings(now)).unwrap_or_default()
+        self.state(peer).map_or_default(|pair| pair.rebalancing.assignment.ratings(now))
     }
 
     /// The most recent rebalancing moves of the circuits to a peer, oldest first; empty unless this node dials it.
     #[doc(hidden)]
     pub fn moves(&self, peer: NodeId) -> Vec<CompletedMove> {
-        self.state(peer).map(|pair| pair.rebalancing.moves.iter().copied().collect()).unwrap_or_default()
+        self.state(peer).map_or_default(|pair| pair.rebalancing.moves.iter().copied().collect())
     }
 
     /// Returns the relays to which a move has failed, each with one of the affected peers.

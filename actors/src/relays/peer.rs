@@ -154,8 +154,8 @@ impl PeerHandler {
 
     fn channel_add(&self, relay: NodeId, circuit: CircuitId, tokens: ChannelTokens) {
         let Some(session) = self.context.session(relay) else { return };
-        let relays = self.context.node.snapshot().map(|accepted| accepted.content.relays.clone()).unwrap_or_default();
-        let domain = relays.get(&relay).map(|view| view.domain.clone()).unwrap_or_default();
+        let relays = self.context.node.snapshot().map_or_default(|accepted| accepted.content.relays.clone());
+        let domain = relays.get(&relay).map_or_default(|view| view.domain.clone());
         let shares =
             |other: &postroad_cluster::relays::view::RelayView| !domain.independence(&other.domain).is_independent();
         let spec = ChannelSpec {

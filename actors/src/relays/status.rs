@@ -78,5 +78,5 @@ pub(super) fn status(context: &RelaysContext, input: &StatusInput<'_>) -> Status
 
 fn duplicate_nodes(context: &RelaysContext) -> BTreeMap<NodeId, DuplicateNode> {
     let service = addresses::relay_service(&context.node.registry).and_then(|service| service.published());
-    service.map(|(relay, _)| relay.duplicate_nodes(context.node.now())).unwrap_or_default()
+    service.map_or_default(|(relay, _)| relay.duplicate_nodes(context.node.now()))
 }

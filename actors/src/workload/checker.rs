@@ -219,7 +219,7 @@ impl CheckerHandler {
                 workloads.replicas.thawed(&workload).await;
             }
             let began = node.now();
-            let project_status = replica.project().map(ProjectHandle::project_status).unwrap_or_default();
+            let project_status = replica.project().map_or_default(ProjectHandle::project_status);
             let is_settled = project_status.may_prove;
             let report_result = |result: Result<(), CheckFailure>| {
                 // The result is dropped if the main service was updated or restarted during the check, because it

@@ -93,7 +93,7 @@ impl ClaimantHandler {
 
     fn write_epoch(&self, epoch: Epoch, me: &Me) {
         let replica = self.workloads.item(&self.workload).and_then(|item| item.replica);
-        let version = replica.map(|replica| replica.version).unwrap_or_default();
+        let version = replica.map_or_default(|replica| replica.version);
         self.workloads.write_epoch(&self.workload, epoch, version, me, Event::Written { epoch });
     }
 

@@ -84,7 +84,7 @@ fn redact(text: &str, hidden: &[String]) -> String {
 
 /// Redacts a program's secrets from its output. Returns no lines if the secrets cannot be decrypted.
 pub(super) fn redact_secrets(node: &NodeContext, program: &ProgramSpec, lines: &[String]) -> Vec<String> {
-    hidden(node, program).map(|hidden| lines.iter().map(|line| redact(line, &hidden)).collect()).unwrap_or_default()
+    hidden(node, program).map_or_default(|hidden| lines.iter().map(|line| redact(line, &hidden)).collect())
 }
 
 impl Failures {

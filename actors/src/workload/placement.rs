@@ -140,7 +140,7 @@ impl EffectHandler<Placement> for PlacementHandler {
         if let Some(former) = workloads.replicas.former(workload) {
             // Set the drain timer again. It was lost when this actor or the worker restarted.
             if former.is_ending {
-                let after = workloads.placement(workload).map(|view| view.drain_time()).unwrap_or_default();
+                let after = workloads.placement(workload).map_or_default(|view| view.drain_time());
                 me.set_timer_after(after, 1, Event::Drained { epoch: former.epoch });
             }
             workloads.watch_replica(workload, former, me, |epoch, _| Event::Gone { epoch });

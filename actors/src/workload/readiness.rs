@@ -40,7 +40,7 @@ pub(super) async fn check(
         let response =
             send_check(&mut tcp, http).await.ok_or_else(|| format!("{what} was closed without a response"))?;
         let pass = if HealthCheck::is_redirect(&response) { Pass::Redirect } else { Pass::Plain };
-        let origin = http.origin.as_ref().map(|origin| format!(", requested as {origin}")).unwrap_or_default();
+        let origin = http.origin.as_ref().map_or_default(|origin| format!(", requested as {origin}"));
         let judged = HealthCheck::judge(&response).map_err(|responded| format!("{what} responded {responded}{origin}"));
         Ok((tcp, judged.map(|()| pass)))
     };

@@ -391,7 +391,7 @@ impl Replicas {
 
     /// The version of the current replica, which is the log entry that introduced its program.
     pub(super) fn version(&self, workload: &Name) -> Version {
-        self.get(workload).map(|replica| replica.version).unwrap_or_default()
+        self.get(workload).map_or_default(|replica| replica.version)
     }
 
     /// Records the end of a replica.
@@ -406,7 +406,7 @@ impl Replicas {
         if let Some(failure) = end.failure
             && !was_former
         {
-            let version = ended.as_ref().map(|replica| replica.version).unwrap_or_default();
+            let version = ended.as_ref().map_or_default(|replica| replica.version);
             let failure = (version, self.node.wall(), shortened(&failure, END_BYTES_MAX));
             lock(&self.failures).insert(workload.clone(), failure);
         }

@@ -160,7 +160,7 @@ impl<'a> RestorePoints<'a> {
         if let Some(history) = &self.status.restore_history {
             point.revision = history.revision_of(&point);
             let revision = point.revision.and_then(|number| history.revision(number));
-            point.images = revision.map(|revision| revision.images.clone()).unwrap_or_default();
+            point.images = revision.map_or_default(|revision| revision.images.clone());
         }
         self.all.push(point);
         self.all.stable_sort_by_key(|point| (Reverse(point.taken), point.kind == MomentKind::Backup));

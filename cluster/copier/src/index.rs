@@ -258,7 +258,7 @@ impl Index {
     pub(crate) fn adopt(&mut self, mut other: Self) {
         for (key, theirs) in &mut other.entries {
             let ours = self.entries.get(key).filter(|ours| ours.has_same_content(theirs));
-            theirs.observed = ours.map(|ours| ours.observed).unwrap_or_default();
+            theirs.observed = ours.map_or_default(|ours| ours.observed);
         }
         self.entries = other.entries;
         self.is_changed = true;

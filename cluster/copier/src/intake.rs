@@ -145,7 +145,7 @@ impl IncomingCopy {
         if !is_new {
             disk.at("store", key.place(), |files| files.check_allowed(key.place(), &about, &item.attributes))?;
         }
-        let bits = u64::BITS - about.stamp.size.leading_zeros();
+        let bits = about.stamp.size.bit_width();
         if !self.known_storable.insert((key.root, item.user, item.group, bits, item.attributes.clone())) {
             return Ok(());
         }

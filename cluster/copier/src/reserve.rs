@@ -165,7 +165,7 @@ fn has_parent_changed(disk: &Disk, index: &Index, key: &Key) -> Result<bool, Err
 fn punch_zeros(file: &dyn File, offset: u64) -> std::io::Result<()> {
     let mut bytes = vec![0; BLOCK as usize];
     let length = file.read_at(offset, &mut bytes)?;
-    for (number, page) in bytes[..length].chunks_exact(PAGE as usize).enumerate() {
+    for (number, page) in bytes[..length].as_chunks::<{ PAGE as usize }>().0.iter().enumerate() {
         if page.iter().all(|byte| *byte == 0) {
             file.punch_hole(offset + number as u64 * PAGE, PAGE)?;
         }

@@ -355,7 +355,7 @@ mod tests {
         let receiver = Arc::new(Receiver::default());
         let vote = send(Arc::clone(&receiver), &data).await.unwrap();
         assert_eq!(vote.leader_id.term, 3);
-        assert!(receiver.whole.lock().unwrap().as_deref() == Some(&data[..]));
+        assert_eq!(receiver.whole.lock().unwrap().as_deref(), Some(&data[..]));
     }
 
     #[tokio::test(start_paused = true)]

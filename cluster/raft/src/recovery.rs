@@ -48,7 +48,7 @@ impl StoppedMember {
         let meta: Option<StateSnapshotMeta> = meta.map(|meta| decode(&meta)).transpose()?;
         let state = data.map(|data| decode(&data)).transpose()?.unwrap_or_default();
         let last = meta.as_ref().map(|meta| meta.last);
-        let membership = meta.map(|meta| meta.membership).unwrap_or_default();
+        let membership = meta.map_or_default(|meta| meta.membership);
         let mut member = Self { me, log, store, state, last, membership };
         member.apply_log()?;
         if member.state.cluster.is_none() {

@@ -101,7 +101,7 @@ impl DatabaseBalancer {
         let memory = if foreign { Memory::default() } else { memory };
         let evidence = listed.iter().map(|(node, address)| {
             let kept = memory.nodes.get(node).filter(|kept| kept.listed == *address);
-            (node.clone(), kept.map(|kept| kept.evidence(memory.cluster.as_ref())).unwrap_or_default())
+            (node.clone(), kept.map_or_default(|kept| kept.evidence(memory.cluster.as_ref())))
         });
         let evidence = evidence.collect_map();
         Self {

@@ -166,7 +166,7 @@ impl Orderer {
                 self.phase = Phase::Beginning { host, at: turn.now };
             }
             Step::Abandon { order, failure } => {
-                let host = agenda.order.as_ref().map(|order| order.host.clone()).unwrap_or_default();
+                let host = agenda.order.as_ref().map_or_default(|order| order.host.clone());
                 self.phase = Phase::Running(Box::new(Run::new(order, host, turn.now)));
                 self.proceed(Next::Call(Task::RecordFailure(failure)), effects);
             }

@@ -190,7 +190,7 @@ impl ProbedServer {
             failed: self.failed,
             last: self.last.clone()?,
             is_healthy: self.is_healthy(earlier),
-            addresses: left.map(|_| self.addresses.clone()).unwrap_or_default(),
+            addresses: left.map_or_default(|_| self.addresses.clone()),
         })
     }
 }

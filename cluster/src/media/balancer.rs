@@ -190,7 +190,7 @@ impl Routing {
     pub fn active(&self, now: MonotonicTime) -> BTreeSet<&Name> {
         match self.fresh_table(now) {
             Ok(table) => self.merged.active(table),
-            Err(_) => self.table().map(|table| self.connected(table).active(table)).unwrap_or_default(),
+            Err(_) => self.table().map_or_default(|table| self.connected(table).active(table)),
         }
     }
 
@@ -204,7 +204,7 @@ impl Routing {
     }
 
     fn merge(&mut self) {
-        self.merged = self.view().map(|view| view.findings.clone()).unwrap_or_default();
+        self.merged = self.view().map_or_default(|view| view.findings.clone());
         // A redirected client does not use this balancer's network path to the relay, so local health does not apply
         // (CA-12).
         if self.source != Source::File && self.table().is_some_and(|table| table.mode == Mode::Redirect) {

@@ -227,7 +227,7 @@ impl Behavior for Relay {
                 self.on_new_policy(turn, held, effects);
             }
             Event::Revoked { revocations } => {
-                self.revoked(revocations.map(Verified::into_inner).unwrap_or_default(), effects);
+                self.revoked(revocations.map_or_default(Verified::into_inner), effects);
             }
             Event::Connected { connection, node, public } => self.connected(turn, connection, node, public, effects),
             Event::Disconnected { connection, reason } => self.end(connection, &reason, effects),

@@ -214,7 +214,7 @@ fn verdicts_are_logged_as_events_and_do_not_evict_operator_audit_entries() {
     let mut fleet = Fleet::new();
     fleet.done(add("fra", server("fra:443")));
     for round in 0..EVENTS_MAX {
-        fleet.judge("fra", Some(Verdict::Unreachable).filter(|_| round % 2 == 0), false);
+        fleet.judge("fra", (round % 2 == 0).then_some(Verdict::Unreachable), false);
     }
     assert_eq!(fleet.state.health.events.len(), EVENTS_MAX);
     let version = fleet.state.version;

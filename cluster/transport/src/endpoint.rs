@@ -217,8 +217,7 @@ pub(crate) fn peer_chain(quinn: &quinn::Connection) -> Vec<Vec<u8>> {
     quinn
         .peer_identity()
         .and_then(|shown| shown.downcast::<Vec<rustls::pki_types::CertificateDer<'static>>>().ok())
-        .map(|chain| chain.iter().map(|certificate| certificate.as_ref().to_vec()).collect())
-        .unwrap_or_default()
+        .map_or_default(|chain| chain.iter().map(|certificate| certificate.as_ref().to_vec()).collect())
 }
 
 /// Returns the negotiated protocol and the highest format level that both ends support.

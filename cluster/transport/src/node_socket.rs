@@ -341,7 +341,7 @@ impl NodeSocket {
 
     /// Returns the channels that can currently carry a circuit's packets.
     pub fn usable_channels(&self, key: CircuitKey) -> Vec<UsableChannel> {
-        self.cell(key).map(|circuit| circuit.usable_channels()).unwrap_or_default()
+        self.cell(key).map_or_default(|circuit| circuit.usable_channels())
     }
 
     /// Returns the delay statistics for small packets, summed over all circuits to `peer`.

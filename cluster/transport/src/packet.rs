@@ -211,7 +211,8 @@ impl PathKey {
         let mut text = [0; 34];
         text[0] = kind;
         text[1] = flags;
-        for (place, word) in text[2..].chunks_exact_mut(8).zip([self.circuit.0, from.0, relay.0, number]) {
+        for (place, word) in text[2..].as_chunks_mut::<8>().0.iter_mut().zip([self.circuit.0, from.0, relay.0, number])
+        {
             place.copy_from_slice(&word.to_le_bytes());
         }
         let tag = hmac::sign(&self.key, &text);

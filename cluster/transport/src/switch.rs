@@ -339,7 +339,7 @@ impl Switch {
 
     /// Returns the status of the TCP fallback listener.
     pub fn tcp_status(&self) -> TcpStatus {
-        self.tcp.as_ref().map(|tcp| tcp.status()).unwrap_or_default()
+        self.tcp.as_ref().map_or_default(|tcp| tcp.status())
     }
 
     pub fn counters(&self) -> SwitchCounters {

@@ -94,7 +94,7 @@ fn circuits(world: &World) -> Result<(), String> {
             let host = &world.hosts[here];
             let peer = &world.hosts[there];
             let relays = host.node.as_ref().ok_or("the node is not running")?.relays();
-            let circuits = peer.id.map(|peer| relays.circuits.of_peer(peer)).unwrap_or_default();
+            let circuits = peer.id.map_or_default(|peer| relays.circuits.of_peer(peer));
             if circuits.is_empty() {
                 return Err(format!("{} has no circuit to {}", host.name, peer.name));
             }

@@ -91,7 +91,7 @@ impl BackupStore for SimDataHost {
         let directory = if is_staged { scratch(&data.workload, "stage") } else { String::new() };
         let roots = places(&directory, &root_names(&data));
         let at_start = Image::of(&self.data.truth().machine(host).disk, &roots);
-        let images = self.images.as_ref().map(|store| store.export(host, &data.program)).unwrap_or_default();
+        let images = self.images.as_ref().map_or_default(|store| store.export(host, &data.program));
         self.call_after(TRANSFER_DURATION, move |truth| {
             let files = Image::of(&truth.machine(host).disk, &roots);
             let is_spoiled = files != at_start;

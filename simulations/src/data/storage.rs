@@ -107,6 +107,6 @@ impl Storage {
 
     pub(super) fn backups(&self, workload: Option<&Name>) -> Vec<SimBackup> {
         let stored = self.repositories.get(&workload.cloned());
-        stored.map(|stored| stored.snapshots.values().cloned().collect()).unwrap_or_default()
+        stored.map_or_default(|stored| stored.snapshots.values().cloned().collect())
     }
 }

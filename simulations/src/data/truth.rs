@@ -178,7 +178,7 @@ impl Truth {
     pub(super) fn record_state(&mut self, host: Host) {
         let machine = &self.machines[&host];
         let in_flight_contents =
-            machine.program.as_ref().map(|program| program.in_flight_contents(&machine.disk)).unwrap_or_default();
+            machine.program.as_ref().map_or_default(|program| program.in_flight_contents(&machine.disk));
         self.history.add(self.image(host), in_flight_contents);
     }
 
@@ -261,7 +261,7 @@ impl Truth {
             if left.contains(&files) || ordered.as_ref() == Some(&files) {
                 self.kept.remove(&before);
             } else {
-                loss = Some(left.last().map(|last| files.difference(last)).unwrap_or_default());
+                loss = Some(left.last().map_or_default(|last| files.difference(last)));
             }
         }
         if let Some(restore_image) = ordered

@@ -170,7 +170,7 @@ impl VirtualNetwork {
     /// Sets the CPU that a host's node runs on. `None` removes the limit.
     pub fn set_processor(&self, host: Host, processor: Option<Processor>) {
         let all = &mut self.lock().processes.all;
-        let queue = all.remove(&host).map(|process| process.queue).unwrap_or_default();
+        let queue = all.remove(&host).map_or_default(|process| process.queue);
         if processor.is_some() || !queue.is_empty() {
             all.insert(host, Process { processor, queue, turn: Instant::now() });
         }

@@ -270,7 +270,7 @@ impl Truth {
         let name = epoch.map_or_else(|| workload.to_string(), |epoch| format!("{workload}-{}", epoch.0));
         let service = service.to_owned();
         let restart_policy = NO_RESTART.to_owned();
-        let image = program.containers.as_ref().map(|spec| spec.images[&service].digest.clone()).unwrap_or_default();
+        let image = program.containers.as_ref().map_or_default(|spec| spec.images[&service].digest.clone());
         let own = SimService::read(program, &service);
         let container = SimContainer {
             seen: Container { id: id.clone(), name, service, restart_policy, ..Container::default() },

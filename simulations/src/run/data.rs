@@ -211,7 +211,7 @@ impl Simulation {
             let node = if is_accepted { ownership.owner } else { promotable.unwrap_or(ownership.owner) };
             owners::propose(world, owners::ordering(DataOrder::Promote(node)));
         } else if is_gone || has_no_data && data_run.check.is_excused(owner) {
-            let accepted = Some(ownership.owner).filter(|_| has_no_data && data_run.is_quiet);
+            let accepted = (has_no_data && data_run.is_quiet).then_some(ownership.owner);
             if let Some(node) = promotable.or(accepted) {
                 owners::propose(world, owners::ordering(DataOrder::Promote(node)));
             }

@@ -51,7 +51,7 @@ impl ApiState {
     async fn tree_page(&self, call: &ApiRequest) -> ApiResult {
         let directory = &self.context().registry;
         let query = &call.filters();
-        let history = |path: &str| directory.view(path).map(|view| view.history).unwrap_or_default();
+        let history = |path: &str| directory.view(path).map_or_default(|view| view.history);
         let mut page = tree::tree(self.context().name.as_str(), &self.rows(actors::window(query)), query, history);
         let names = self.local_names();
         for branch in &mut page.branches {
@@ -63,7 +63,7 @@ impl ApiState {
     async fn actors_page(&self, call: &ApiRequest) -> ApiResult {
         let directory = &self.context().registry;
         let query = &call.filters();
-        let seconds = |path: &str| directory.view(path).map(|view| view.seconds).unwrap_or_default();
+        let seconds = |path: &str| directory.view(path).map_or_default(|view| view.seconds);
         let mut page = actors::actors(self.context().name.as_str(), &self.rows(actors::window(query)), query, seconds);
         let names = self.local_names();
         for row in &mut page.rows {

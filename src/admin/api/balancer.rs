@@ -89,12 +89,12 @@ impl ApiState {
     async fn balancers(&self) -> Result<(Vec<types::Balancer>, Vec<String>), Failure> {
         if self.consensus().is_ok() {
             let (state, warnings) = self.state().await?;
-            let reports = self.facts().await.map(|facts| facts.reports).unwrap_or_default();
+            let reports = self.facts().await.map_or_default(|facts| facts.reports);
             let rows = state.balancers.iter().map(|(name, record)| row(&state, name, record, &reports));
             return Ok((rows.collect(), warnings));
         }
         let context = self.context();
-        let listed = context.snapshot().map(|accepted| accepted.content.balancers.clone()).unwrap_or_default();
+        let listed = context.snapshot().map_or_default(|accepted| accepted.content.balancers.clone());
         let databases =
             |role: &BalancerRoleStatus| Some(listed.get(&role.name.parse::<Name>().ok()?)?.databases.clone());
         let rows =

@@ -278,7 +278,7 @@ impl ApiState {
             return super::node_of(&consensus.state(), name).map(|(node, _)| node);
         }
         let overview = self.fleet_from_control().await;
-        let cards = overview.map(|overview| overview.cards).unwrap_or_default();
+        let cards = overview.map_or_default(|overview| overview.cards);
         let found = cards.iter().find(|card| card.name == name).map(|card| card.id);
         found.ok_or_else(|| {
             let names = cards.iter().map(|card| card.name.as_str());

@@ -320,7 +320,7 @@ impl ApiState {
         let wanted = call.read(endpoint::LINK_TEST)?;
         let name = call.parameter.as_str();
         let context = self.context();
-        let links = context.snapshot().map(|accepted| accepted.content.links.clone()).unwrap_or_default();
+        let links = context.snapshot().map_or_default(|accepted| accepted.content.links.clone());
         let added_links = links.iter().filter(|(id, _)| !id.leads_to_replica());
         let found = pick(name, added_links.map(|(id, link)| (id, link.name.as_str(), (id, link))));
         let Some((link, view)) = found.filter(|(_, link)| link.listen.is_some()) else {

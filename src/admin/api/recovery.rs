@@ -191,7 +191,7 @@ impl ApiState {
 
     /// Rejects re-enrolling a control node that still responds to the leader.
     async fn check_lost(&self, node: NodeId, name: &Name) -> Result<(), Failure> {
-        let members = self.facts().await.map(|facts| facts.control.members).unwrap_or_default();
+        let members = self.facts().await.map_or_default(|facts| facts.control.members);
         if members.iter().any(|member| member.id == node && member.live == Some(true)) {
             return Err(still_runs(name).into());
         }

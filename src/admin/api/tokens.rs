@@ -71,7 +71,7 @@ pub(super) fn invitation(
         role: wanted.role,
         expires,
         seeds: seeds(state),
-        fingerprint: state.authorities.first().map(|der| Fingerprint::of(der).to_string()).unwrap_or_default(),
+        fingerprint: state.authorities.first().map_or_default(|der| Fingerprint::of(der).to_string()),
         command: String::new(),
     };
     token.command = command(wanted, &token);

@@ -165,7 +165,7 @@ impl ApiState {
         };
         let rollback_target = history.rollback_target().filter(can_run);
         let rollouts: Vec<RolloutRecord> = rollouts.collect();
-        let entries = state.workloads.timelines.get(name).map(|timeline| &timeline.entries[..]).unwrap_or_default();
+        let entries = state.workloads.timelines.get(name).map_or_default(|timeline| &timeline.entries[..]);
         let preferred = record.spec.on.iter().take(record.spec.policy.replicas as usize);
         let preferred_nodes: Vec<String> = preferred.map(|node| node_name_or_id(&state, *node)).collect();
         let page = WorkloadHistory {

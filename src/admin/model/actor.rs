@@ -84,7 +84,7 @@ pub struct Actor {
 
 /// Builds the model for an actor's page.
 pub fn actor(node: &str, now: WallTime, view: ActorView, facts: Facts) -> Actor {
-    let stats = facts.published.as_ref().map(|state| state.stats.clone()).unwrap_or_default();
+    let stats = facts.published.as_ref().map_or_default(|state| state.stats.clone());
     let age_ms = facts.published.as_ref().map(|state| state.age_ms);
     let find = |number| facts.messages.iter().find(|message: &&JournalEntryView| message.number == number).cloned();
     let (shown, raw, before, past) = match (facts.past, facts.published) {
@@ -134,7 +134,7 @@ pub fn name(value: &Value) -> String {
 /// The content of an effect or event, without its name.
 pub fn content(value: &Value) -> String {
     match value {
-        Value::Object(fields) if fields.len() == 1 => fields.values().next().map(state::short).unwrap_or_default(),
+        Value::Object(fields) if fields.len() == 1 => fields.values().next().map_or_default(state::short),
         _ => String::new(),
     }
 }

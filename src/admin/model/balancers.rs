@@ -320,7 +320,7 @@ impl Balancer {
             WorkloadState::Down | WorkloadState::Stopping | WorkloadState::Stopped => Condition::Failing,
             WorkloadState::Unknown => Condition::Unknown,
         };
-        let reason = workload.reason.as_ref().map(|reason| format!(": {reason}")).unwrap_or_default();
+        let reason = workload.reason.as_ref().map_or_default(|reason| format!(": {reason}"));
         self.set(state, Some(format!("the workload is {}{reason}", workload.state.as_str())));
     }
 

@@ -68,7 +68,7 @@ pub fn current_reason(relay: &Relay) -> Option<&str> {
 
 /// Describes a relay's state in one sentence.
 pub fn describe_relay(relay: &Relay) -> String {
-    let reason = current_reason(relay).map(|reason| format!(" ({reason})")).unwrap_or_default();
+    let reason = current_reason(relay).map_or_default(|reason| format!(" ({reason})"));
     let missed: Vec<String> =
         by_cause(&relay.unreachable_from).iter().map(|cause| format!("; unreachable from {cause}")).collect();
     let name = &relay.name;

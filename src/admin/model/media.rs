@@ -32,10 +32,7 @@ pub fn relays(report: &BalancerReport, table: Option<&Table>) -> Vec<RelayStatus
         let loads = report.namespaces.iter().filter(|load| load.relay == *name);
         RelayStatus {
             name: name.clone(),
-            address: table
-                .and_then(|table| table.relays.get(name))
-                .map(|relay| relay.address.clone())
-                .unwrap_or_default(),
+            address: table.and_then(|table| table.relays.get(name)).map_or_default(|relay| relay.address.clone()),
             state: Some(health.state),
             reason: Some(health.reason.clone()).filter(|reason| !reason.is_empty()),
             subscriptions: loads.map(|load| u64::from(load.subscriptions)).sum(),
@@ -52,7 +49,7 @@ pub fn duration(ms: u64) -> String {
 /// A one-line summary of a balancer.
 pub fn summary(report: &BalancerReport) -> String {
     let version = report.version.map_or_else(|| "no table".to_owned(), |version| format!("table {version}"));
-    let age = report.age_ms.map(|age| format!(", {} old", duration(age))).unwrap_or_default();
+    let age = report.age_ms.map_or_default(|age| format!(", {} old", duration(age)));
     let refuses = if report.unavailable.is_some() { " · rejecting new requests" } else { "" };
     let up = report.relays.values().filter(|health| health.state == RelayState::Up).count();
     format!(

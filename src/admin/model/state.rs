@@ -191,7 +191,7 @@ mod tests {
             Change::Removed => '-',
             Change::Changed => '~',
         };
-        let before = |line: &Line| line.before.as_ref().map(|before| format!(" was {before}")).unwrap_or_default();
+        let before = |line: &Line| line.before.as_ref().map_or_default(|before| format!(" was {before}"));
         let shown = lines
             .lines
             .iter()

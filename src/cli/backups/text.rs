@@ -154,7 +154,7 @@ pub(super) fn results(page: &BackupPage, scope: Scope<'_>, outcome: Outcome) -> 
     for (workload, backup) in asked_for(page, scope) {
         let subject = subject(workload);
         if backup.is_requested {
-            let why = backup.obstacle.as_ref().map(|obstacle| format!(", because {obstacle}")).unwrap_or_default();
+            let why = backup.obstacle.as_ref().map_or_default(|obstacle| format!(", because {obstacle}"));
             lines.push(format!("the backup of {subject} has not finished yet{why}"));
             // The recorded failure belongs to an earlier attempt.
             lines.extend(problems(workload, &BackupStatus { failure: None, ..backup.clone() }));

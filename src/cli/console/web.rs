@@ -99,7 +99,7 @@ async fn serve_remote(context: &Context, hosts: &Hosts) -> Result<Output, Failur
         remote.remember_in(file);
     }
     let (_, login) = remote.connect().await?;
-    let target = remote.current().map(ToString::to_string).unwrap_or_default();
+    let target = remote.current().map_or_default(ToString::to_string);
     let Some(scheme @ ("http" | "https")) = login.greeting["scheme"].as_str() else {
         return Err(Failure::refused(
             "HOST_FORCES_COMMAND",

@@ -242,13 +242,13 @@ impl ApplyResults<'_> {
             Ok(ended) => {
                 output.data["outcome"] = ended.data["outcome"].clone();
                 output.data["stopped_at"] = json!(index);
-                let file = source.map(|source| format!(" in {}", source.path.display())).unwrap_or_default();
+                let file = source.map_or_default(|source| format!(" in {}", source.path.display()));
                 let stop = format!("apply stopped at {}{file}; {rest}. Run it again to resume", change.title());
                 let human = format!("{}\n{}", printable_text(&ended), printable(&stop));
                 Ok(Output { human, exit: ended.exit, ..output })
             }
             Err(failure) => {
-                let file = source.map(|source| format!("{}: ", located(source, &failure).location)).unwrap_or_default();
+                let file = source.map_or_default(|source| format!("{}: ", located(source, &failure).location));
                 let message = format!("{file}{}: {}; {rest}", change.title(), failure.message);
                 let details = json!({ "applied": applied, "stopped_at": index, "cause": failure.details });
                 Err(Failure { message: printable(&message).into_owned(), details, ..failure })

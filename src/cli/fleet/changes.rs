@@ -356,7 +356,7 @@ fn media(context: &Context, path: &Path, desired: &Table, before: Option<&Table>
         }
         lines
     };
-    let lines = differing(&before.map(lines).unwrap_or_default(), &lines(desired));
+    let lines = differing(&before.map_or_default(lines), &lines(desired));
     let operation = Operation::Media(MediaPublish { dry_run: false, ..request });
     Ok(Some(Change::new(Kind::Media, "", before.is_some(), lines, operation)))
 }
@@ -370,8 +370,8 @@ fn workload(source: &Source, prepared: Prepared) -> Change {
         images.chain(containers.mounts.iter().map(|mount| format!("mount {}", describe(mount)))).collect()
     };
     let old = before.as_ref().map(|before| &before.spec);
-    let mut lines = differing_entries(Kind::Workload, &old.map(entries).unwrap_or_default(), &entries(&draft.spec));
-    lines.extend(differing(&old.map(containers).unwrap_or_default(), &containers(&draft.spec)));
+    let mut lines = differing_entries(Kind::Workload, &old.map_or_default(entries), &entries(&draft.spec));
+    lines.extend(differing(&old.map_or_default(containers), &containers(&draft.spec)));
     lines.extend(update.lines().lines().map(str::trim).filter(|line| !line.is_empty()).map(str::to_owned));
     let is_defined = draft.definition_base64.is_some() && update.differences.is_empty();
     lines.extend(is_defined.then(|| "+ the definition in its Compose files".to_owned()));

@@ -76,8 +76,7 @@ fn placed(what: &str, old: &BTreeMap<Namespace, Name>, new: &BTreeMap<Namespace,
 fn health(findings: &Findings, relay: &Name) -> String {
     match (findings.health.get(relay), findings.lost_by.get(relay)) {
         (Some(health), _) => {
-            let successor =
-                health.successor.as_ref().map(|successor| format!(" in favor of {successor}")).unwrap_or_default();
+            let successor = health.successor.as_ref().map_or_default(|successor| format!(" in favor of {successor}"));
             format!("{}{successor} ({})", health.state, health.reason)
         }
         (None, Some(by)) => format!("up (not for {})", by.iter().map(Name::as_str).collect::<Vec<_>>().join(", ")),

@@ -18,7 +18,7 @@ pub(super) struct Flags {
 impl Flags {
     /// Returns the `--context` flag with a leading space, or an empty string.
     pub(super) fn context(&self) -> String {
-        self.context.as_ref().map(|context| format!(" --context {}", quoted(context))).unwrap_or_default()
+        self.context.as_ref().map_or_default(|context| format!(" --context {}", quoted(context)))
     }
 
     pub(super) fn add_to(&self, text: &str) -> String {

@@ -73,7 +73,7 @@ fn stored(context: &Context, config: &Config) -> Result<Option<Membership>, Fail
     context.block_on(async {
         match NodeIdentity::load(&boot::open(config, &Handle::current())?.databases.node) {
             Ok(kept) => Ok(Some(Membership {
-                fingerprint: kept.authorities.first().map(|der| Fingerprint::of(der).to_string()).unwrap_or_default(),
+                fingerprint: kept.authorities.first().map_or_default(|der| Fingerprint::of(der).to_string()),
                 cluster: kept.cluster,
                 id: kept.node,
                 name: kept.name,

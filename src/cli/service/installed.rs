@@ -70,7 +70,7 @@ impl Installed {
     }
 
     fn command(&self) -> Vec<String> {
-        self.values("ExecStart").last().map(|value| syntax::words(value, &['%', '$'])).unwrap_or_default()
+        self.values("ExecStart").last().map_or_default(|value| syntax::words(value, &['%', '$']))
     }
 
     fn values<'a>(&'a self, key: &'a str) -> impl Iterator<Item = &'a str> {

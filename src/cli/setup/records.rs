@@ -56,7 +56,7 @@ impl LocalFiles {
             );
             return Err(Failure::failed("AUTHORITY_UNREADABLE", message).hint("Pass the file with --authority"));
         }
-        let mut hosts = before.as_ref().map(|before| before.hosts.clone()).unwrap_or_default();
+        let mut hosts = before.as_ref().map_or_default(|before| before.hosts.clone());
         if creates_cluster {
             let is_empty = |host: &saved::Host| {
                 inspected

@@ -70,7 +70,7 @@ impl<'a> SharedSettings<'a> {
             let has_peers = sources.iter().any(|other| other.role == host.role);
             let peers = sources.iter().filter(|other| other.role == host.role || !has_peers);
             let mut references: Vec<Configuration> = peers.filter_map(|other| parse(other)).collect();
-            let keys = parse(host).map(|own| shared_keys(&references, &own)).unwrap_or_default();
+            let keys = parse(host).map_or_default(|own| shared_keys(&references, &own));
             let differing = differing_alert_keys(&references);
             if host.role == Role::Control && !differing.is_empty() {
                 shared_settings.warnings.push(format!(

@@ -154,7 +154,7 @@ impl AdoptionTarget {
         let mounted = &self.description.mounted;
         let image_volumes = &BTreeMap::new();
         let settled = settle(mounted, Known { workload: name, kinds, before: &[], image_volumes, directory: "" })?;
-        let host_uses = self.description.definition.as_ref().map(host_uses).unwrap_or_default();
+        let host_uses = self.description.definition.as_ref().map_or_default(host_uses);
         Ok(ContainerSpec { mounts: settled.mounts, host_uses, ..ContainerSpec::default() })
     }
 
@@ -169,7 +169,7 @@ impl AdoptionTarget {
     /// Returns an obstacle if no second node in `on` has a working engine (AV-3). A single explicit node needs no
     /// spare.
     fn missing_spare(&self, page: &EnginePage, on: &[String], fits: impl Fn(&EngineHost) -> bool) -> Option<Obstacle> {
-        let hosts = Hosts::choose(page, None, on).map(|hosts| hosts.usable).unwrap_or_default();
+        let hosts = Hosts::choose(page, None, on).map_or_default(|hosts| hosts.usable);
         let has_spare = hosts.iter().any(|host| host.id != self.host.id && fits(host));
         (!has_spare && on.len() != 1).then(|| {
             let message =
@@ -341,7 +341,7 @@ pub(super) fn adopt(
     let mut draft = found.draft(context, name, flags)?;
     let node = found.host.node.clone();
     mounts::store_configs(context, &mut found.description, &draft, None, Some(&node))?;
-    let kinds = draft.spec.containers.as_ref().map(|containers| containers.mount_kinds.clone()).unwrap_or_default();
+    let kinds = draft.spec.containers.as_ref().map_or_default(|containers| containers.mount_kinds.clone());
     let description = &found.description;
     let containers = found.containers(name, &kinds)?;
     mounts::check_anchor(&draft, &containers).map_err(|failure| {

@@ -310,7 +310,7 @@ pub(super) fn apply(
     if let Some(before) = &before {
         update.add_gaps(&client, &draft, before)?;
     }
-    let steps = plan(Wanted::DeclaredWorkload(&draft), &before.clone().map(Present::from).unwrap_or_default())?;
+    let steps = plan(Wanted::DeclaredWorkload(&draft), &before.clone().map_or_default(Present::from))?;
     let Some((spec, is_redefined)) = steps.iter().find_map(Step::workload) else {
         print_kept_images(context, &update);
         return Ok(draft.done.add_to(nothing_to_change(context, page, following)?).warn(draft.warnings));

@@ -73,7 +73,7 @@ fn has_no_failover(workload: &Workload) -> bool {
 
 /// Reports all obstacles, and how long a failover takes (AV-4, AV-54).
 pub(super) fn report(workload: &Workload) -> Report {
-    let found = workload.status.as_ref().map(|status| findings(workload, status)).unwrap_or_default();
+    let found = workload.status.as_ref().map_or_default(|status| findings(workload, status));
     let redirect = super::text::redirected_check(workload);
     let redirect = redirect.map(|(message, hint)| finding("AVAILABILITY_CHECK_REDIRECTED", message, hint));
     let mut notes: Vec<_> = notes(workload).into_iter().chain(redirect).collect();

@@ -290,7 +290,7 @@ pub(super) fn discard(context: &Context, name: &Name, node: &str, yes: bool) -> 
     } else {
         let problem = data.and_then(|data| data.trouble_of(node)).map(|problem| problem.reason.as_str());
         let unreachable = data.filter(|data| data.is_unreachable(node)).map(|_| "it is unreachable");
-        let why = unreachable.or(problem).map(|why| format!(": {why}")).unwrap_or_default();
+        let why = unreachable.or(problem).map_or_default(|why| format!(": {why}"));
         format!(
             "{node} has not deleted its data yet{why}\nThe deletion is still pending. Check its progress: postroad \
              workload data {name}"

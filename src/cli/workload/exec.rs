@@ -171,7 +171,7 @@ impl CommandOptions {
         let candidates = replicas.filter(|replica| self.on.as_ref().is_none_or(|node| *node == replica.node));
         candidates.min_by_key(|replica| replica.obstacle.is_some()).map(|replica| replica.node.clone()).ok_or_else(
             || {
-                let place = self.on.as_ref().map(|node| format!(" on {}", printable(node))).unwrap_or_default();
+                let place = self.on.as_ref().map_or_default(|node| format!(" on {}", printable(node)));
                 Failure::refused("REPLICA_ABSENT", format!("no replica of {name} is running{place}"))
                     .hint(format!("See where it runs: postroad workload show {name}"))
             },

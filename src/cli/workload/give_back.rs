@@ -41,7 +41,7 @@ pub(super) fn release_original(
     let step = status.as_ref().and_then(text::recovery_options);
     let step =
         step.unwrap_or_else(|| format!("The cluster keeps trying. Check its progress: postroad workload show {name}"));
-    let why = status.and_then(|status| status.reason).map(|why| format!(": {why}")).unwrap_or_default();
+    let why = status.and_then(|status| status.reason).map_or_default(|why| format!(": {why}"));
     let human = format!("{place} has not been given back yet{why}\n{step}");
     Ok(Outcome::TimedOut.mark(Output { human, ..last }).warn(images))
 }

@@ -118,7 +118,7 @@ impl Logs {
 
     fn filter(&self) -> Filter {
         Filter {
-            prefix: self.service.as_ref().map(|service| format!("{service} | ")).unwrap_or_default(),
+            prefix: self.service.as_ref().map_or_default(|service| format!("{service} | ")),
             search: self.search.as_deref().unwrap_or_default().to_lowercase(),
             since: self.since,
             count: self.lines.unwrap_or(if self.since.is_some() { usize::MAX } else { DEFAULT_LINES }),
@@ -131,7 +131,7 @@ impl Logs {
             return Ok(self.on.clone());
         }
         let (workload, _) = present::workload(&context.client()?, &self.workload)?;
-        let found = workload.status.as_ref().map(last_active_nodes).unwrap_or_default();
+        let found = workload.status.as_ref().map_or_default(last_active_nodes);
         // If there are none, ask the local node, which reports that there are no logs.
         Ok(if found.is_empty() { vec![String::new()] } else { found })
     }
@@ -139,7 +139,7 @@ impl Logs {
     /// Fetches a node's most recent lines that match the filter, along with any warnings.
     fn recent(&self, context: &Context, node: &str, filter: &Filter) -> Result<(WorkloadOutput, Vec<String>), Failure> {
         // Only a search on the node needs to know where to stop.
-        let since = filter.since.filter(|_| self.search.is_some()).map(|since| since.0.to_string()).unwrap_or_default();
+        let since = filter.since.filter(|_| self.search.is_some()).map_or_default(|since| since.0.to_string());
         let (mut part, mut warnings) = self.fetch(context, node, &[("since", &since)])?;
         let earlier = |before: &str| Ok(self.fetch(context, node, &[("since", &since), ("before", before)])?.0);
         warnings.extend(filter.select(&mut part, earlier));

@@ -220,7 +220,7 @@ fn restore_host(workload: &Workload) -> Result<(&WorkloadStatus, &str), Failure>
 }
 
 fn in_progress(name: &Name, restore: &RestoreStatus) -> Failure {
-    let to = restore.directory.as_ref().map(|directory| format!(" --to {}", quoted(directory))).unwrap_or_default();
+    let to = restore.directory.as_ref().map_or_default(|directory| format!(" --to {}", quoted(directory)));
     let hint = format!(
         "To follow it: postroad workload restore {name} --at {}{to}. To cancel it: postroad workload restore {name} \
          --cancel",

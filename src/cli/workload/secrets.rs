@@ -96,7 +96,7 @@ pub(super) fn newly_shared_warning(name: &Name, spec: &WorkloadSpec, before: Opt
     if spec.containers.as_ref()?.images.len() < 2 {
         return None;
     }
-    let earlier = before.map(|before| before.spec.secrets.as_slice()).unwrap_or_default();
+    let earlier = before.map_or_default(|before| before.spec.secrets.as_slice());
     let is_new = |used: &SecretUse| earlier.iter().all(|known| known.name != used.name || known.target != used.target);
     shared_warning(name, spec, is_new)
 }

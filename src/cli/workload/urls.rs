@@ -40,10 +40,10 @@ pub(super) fn assign(
     }
     let named: Vec<&str> = flags.values("from").into_iter().filter_map(|from| from.split('=').next()).collect();
     let page = hosts::with_ingresses(&context.client()?)?;
-    let earlier = before.map(|before| before.spec.from.clone()).unwrap_or_default();
+    let earlier = before.map_or_default(|before| before.spec.from.clone());
     draft.warnings.extend(hosts::spread(&page, &urls, &named, &earlier, &mut draft.spec.from)?);
     let urls_of = |spec: &WorkloadSpec| addresses(spec).map(|(_, address)| address.url()).collect_set();
-    let old = before.map(|before| urls_of(&before.spec)).unwrap_or_default();
+    let old = before.map_or_default(|before| urls_of(&before.spec));
     let new = urls_of(&draft.spec);
     if !urls.is_empty() && !draft.is_declared && !old.is_subset(&new) {
         let lost = some(old.difference(&new));

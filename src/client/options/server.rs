@@ -265,7 +265,7 @@ fn probe_line(server: &ServerSpec) -> Vec<Line> {
 /// Describes the server's node, or its failure domain if it has no node.
 fn place_line(server: &ServerSpec) -> Vec<Line> {
     let Some(node) = &server.node else { return vec![("domain", describe_domain(&server.domain))] };
-    let local = server.local.as_ref().map(|local| format!(", which checks {local}")).unwrap_or_default();
+    let local = server.local.as_ref().map_or_default(|local| format!(", which checks {local}"));
     let checker = if server.checker { ", a checker" } else { "" };
     vec![("node", format!("{node}{local}{checker}"))]
 }

@@ -34,7 +34,7 @@ pub fn last_owner(client: &Client, workload: &Name) -> Result<Option<LastOwner>,
 }
 
 fn free(host: &Host) -> Amount {
-    host.capacity.map(Capacity::free).unwrap_or_default()
+    host.capacity.map_or_default(Capacity::free)
 }
 
 /// The hosts that accept workloads, sorted by free capacity, largest first. Memory takes priority over CPU, because

@@ -72,13 +72,13 @@ impl Draft {
     ) -> Result<(), Failure> {
         // Files can change for reasons other than a new image, whereas --image always asks for a new image.
         let earlier = if project.is_some() || self.is_declared { before } else { None };
-        let mut pulls = project.as_ref().map(|project| project.pulls.clone()).unwrap_or_default();
+        let mut pulls = project.as_ref().map_or_default(|project| project.pulls.clone());
         let mut pinned = BTreeMap::new();
         let has_files = flags.image().is_none() && project.is_some();
         let mut images = if let Some(reference) = flags.image()
             && self.spec.kind() == Some(ContainerKind::Compose)
         {
-            pinned = before.map(|before| before.images.clone()).unwrap_or_default();
+            pinned = before.map_or_default(|before| before.images.clone());
             let images = services_to_update(reference, &pinned)?;
             for (service, image) in &pinned {
                 if image.has_repository_of(reference) && !images.contains_key(service) {
@@ -112,7 +112,7 @@ impl Draft {
             }
         }
         let mut hosts = Hosts::choose(&jobs::engines(client)?, flags.host(), &self.spec.on)?;
-        let (mut pushed, send) = supply.pushed.map(|(images, send)| (images, Some(send))).unwrap_or_default();
+        let (mut pushed, send) = supply.pushed.map_or_default(|(images, send)| (images, Some(send)));
         pushed.retain(|pushed| images.values().any(|image| image.reference == pushed.reference));
         let mut known = pushed.iter().map(|image| (image.reference.clone(), image.clone())).collect_map();
         exclude_unsuitable(&mut hosts, &pushed)?;

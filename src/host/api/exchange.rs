@@ -11,7 +11,7 @@ use crate::output::errors::Failure;
 
 /// Builds a request. `known` is the entity tag of a cached response, which is sent as `If-None-Match`.
 pub fn request(method: Method, path: &str, body: Option<&Value>, known: &str) -> Result<Request<Full<Bytes>>, Failure> {
-    let bytes = body.map(|body| Bytes::from(body.to_string())).unwrap_or_default();
+    let bytes = body.map_or_default(|body| Bytes::from(body.to_string()));
     let request = Request::builder()
         .method(method)
         .uri(path)

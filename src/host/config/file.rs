@@ -114,7 +114,7 @@ pub(super) fn parse<'a>(
     let span = span.unwrap_or(0..0);
     let (_, line) = lines.line_at(span.start);
     let shown = if only_key(line).is_some_and(is_harmless) { Visibility::Line } else { Visibility::Nothing };
-    let cause = pasted_cause(line).map(|cause| format!("; {cause}")).unwrap_or_default();
+    let cause = pasted_cause(line).map_or_default(|cause| format!("; {cause}"));
     Err(ConfigError::new(lines.locate(&span, shown), message + &cause, String::new()))
 }
 

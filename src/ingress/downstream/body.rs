@@ -183,7 +183,7 @@ impl Body for RequestBody {
     fn size_hint(&self) -> SizeHint {
         match self {
             Self::Ended => SizeHint::with_exact(0),
-            Self::Streaming(arriving) => arriving.body.as_ref().map(Source::size_hint).unwrap_or_default(),
+            Self::Streaming(arriving) => arriving.body.as_ref().map_or_default(Source::size_hint),
             Self::Failed(_) => SizeHint::default(),
         }
     }

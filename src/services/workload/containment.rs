@@ -55,7 +55,7 @@ impl Containment {
     }
 
     fn from_first_process(first: FirstProcess, group: Option<Cgroup>, replica: &ReplicaSpec) -> Self {
-        let limits = group.as_ref().map(|group| group.limit(replica.limits)).unwrap_or_default();
+        let limits = group.as_ref().map_or_default(|group| group.limit(replica.limits));
         let stop_signal = system_signal(replica.setup.settings.stop_signal.unwrap_or_default());
         Self { first, group, limits, stop_signal }
     }

@@ -213,7 +213,7 @@ impl ReplicaHandle for SystemReplica {
 
     fn usage(&self) -> HostUsage {
         let group = self.state.borrow().group.clone();
-        group.map(|group| group.usage()).unwrap_or_default()
+        group.map_or_default(|group| group.usage())
     }
 
     fn ended(&self) -> EndFuture {

@@ -18,7 +18,7 @@ use postroad_test_support::{
 use postroad_transport::tls::crypto_provider;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use serde_json::{Map, json};
-use tokio_rustls::rustls::{ClientConfig, ClientConnection, RootCertStore, StreamOwned, crypto::ring};
+use tokio_rustls::rustls::{ClientConfig, ClientConnection, RootCertStore, StreamOwned};
 
 use crate::tools::{ComparedSite, FAR, NEAR, PAGE, Tool};
 

@@ -24,7 +24,7 @@ fn full_name(command: &Command) -> &str {
 
 fn list(page: &mut Page, parent: &Command) {
     let row = |child: &Command| {
-        let about = child.get_about().map(ToString::to_string).unwrap_or_default();
+        let about = child.get_about().map_or_default(ToString::to_string);
         [format!("[`{}`](#{})", child.get_name(), anchor(full_name(child))), sentence(&prose(&about))]
     };
     page.table(["Command", "Purpose"], visible(parent).map(row));
@@ -38,12 +38,12 @@ fn spelling(argument: &Arg) -> String {
         None => vec![argument.get_id().as_str().to_uppercase()],
     };
     let long = argument.get_long().map(|long| format!("--{long}"));
-    let short = argument.get_short().map(|short| format!("`-{short}`, ")).unwrap_or_default();
+    let short = argument.get_short().map_or_default(|short| format!("`-{short}`, "));
     format!("{short}`{}`", long.into_iter().chain(values).collect::<Vec<_>>().join(" "))
 }
 
 fn row(argument: &Arg) -> [String; 3] {
-    let help = argument.get_long_help().or(argument.get_help()).map(ToString::to_string).unwrap_or_default();
+    let help = argument.get_long_help().or(argument.get_help()).map_or_default(ToString::to_string);
     // If clap does not apply a default itself, the default is written in the help text.
     let (help, described) = help.trim_end().split_once(" [default: ").unwrap_or((help.as_str(), ""));
     let mut default = prose(described.strip_suffix(']').unwrap_or(described));
@@ -74,7 +74,7 @@ fn arguments(page: &mut Page, command: &Command, is_global: bool) {
 
 /// The examples and remarks at the end of a command's help.
 fn remarks(page: &mut Page, command: &Command) {
-    let help = command.get_after_long_help().or(command.get_after_help()).map(ToString::to_string).unwrap_or_default();
+    let help = command.get_after_long_help().or(command.get_after_help()).map_or_default(ToString::to_string);
     for block in help.split("\n\n").filter(|block| !block.trim().is_empty()) {
         if let Some(examples) = block.strip_prefix("Examples:").or_else(|| block.strip_prefix("Example:")) {
             let lines = examples.trim().lines().map(|line| line.trim().trim_start_matches("Example: "));
@@ -90,7 +90,7 @@ fn remarks(page: &mut Page, command: &Command) {
 
 fn section(page: &mut Page, command: &Command, level: usize) {
     page.heading(level, full_name(command));
-    let about = command.get_long_about().or(command.get_about()).map(ToString::to_string).unwrap_or_default();
+    let about = command.get_long_about().or(command.get_about()).map_or_default(ToString::to_string);
     for paragraph in about.split("\n\n") {
         page.paragraph(&sentence(&prose(paragraph)));
     }

@@ -63,7 +63,7 @@ fn row(key: &Key, has_variable: bool) -> [String; 4] {
     [
         format!("`{}`{variable}", key.name),
         values(key.kind),
-        key.default.map(|default| format!("`{default}`")).unwrap_or_default(),
+        key.default.map_or_default(|default| format!("`{default}`")),
         format!("{}{example}<br>*Why:* {}.", sentence(&prose(key.summary)), prose(key.reason)),
     ]
 }
@@ -120,7 +120,7 @@ fn media_comment(start: &str) -> String {
 
 fn media(page: &mut Page) {
     let row = |key: &str, default: Option<toml_edit::Value>| {
-        let default = default.map(|value| format!("`{}`", value.to_string().trim_matches('"'))).unwrap_or_default();
+        let default = default.map_or_default(|value| format!("`{}`", value.to_string().trim_matches('"')));
         [format!("`{key}`"), media_values(key), default, media_comment(&format!("{key} = "))]
     };
     let head = ["Key", "Values", "Default", "Meaning"];

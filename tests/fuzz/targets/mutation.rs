@@ -6,7 +6,7 @@ use postroad_core::time::Entropy;
 /// Applies the mutations in `data` to `good`. Each takes four bytes, which give its position, value and kind.
 pub fn edited(good: &[u8], data: &[u8]) -> Vec<u8> {
     let mut bytes = good.to_vec();
-    for edit in data.chunks_exact(4) {
+    for edit in data.as_chunks::<4>().0 {
         let [low, high, value, kind] = [edit[0], edit[1], edit[2], edit[3]];
         let at = usize::from(u16::from_le_bytes([low, high])) % (bytes.len() + 1);
         match kind % 6 {

@@ -13,7 +13,7 @@ pub const UNATTENDED: &str = "--yes --passphrase-file ~/passphrase";
 /// Waits until a client that trusts Pebble gets this page, from the given server or else from any server in DNS.
 #[track_caller]
 pub fn until_served(datacenter: &Datacenter, server: Option<&str>, page: &str) {
-    let through = server.map(|server| format!("--connect-to ::{server}:")).unwrap_or_default();
+    let through = server.map_or_default(|server| format!("--connect-to ::{server}:"));
     let request = format!("curl --silent --show-error --max-time 20 {through} https://shop.example.org");
     datacenter.until(LAPTOP, &request, |response| response == page);
 }

@@ -117,6 +117,6 @@ impl Connections {
         }
         // An aborted task ends the next time it is scheduled, regardless of what it is waiting for.
         self.until(|inner| inner.slots.len() == 0).await;
-        lock(&self.inner).leaving.as_mut().map(mem::take).unwrap_or_default()
+        lock(&self.inner).leaving.as_mut().map_or_default(mem::take)
     }
 }

@@ -71,7 +71,7 @@ async fn gets_response(context: &RelaysContext, key: CircuitKey, relay: NodeId) 
     }
     loop {
         sleep(&*context.node.clock, CHANNEL_WANTED_CHECK_INTERVAL).await;
-        let channels = context.socket.status(key).map(|status| status.channels).unwrap_or_default();
+        let channels = context.socket.status(key).map_or_default(|status| status.channels);
         let waited = context.node.now().duration_since(began);
         let Some(channel) = channels.iter().find(|channel| channel.relay == relay) else { return false };
         if channel.candidate && channel.proven_age.is_some_and(|age| age <= waited) {

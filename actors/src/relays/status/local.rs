@@ -218,7 +218,7 @@ pub(super) fn links(context: &RelaysContext, input: &StatusInput<'_>) -> Vec<Lin
             failure: listener.and_then(|(_, failure)| failure),
             target: known.target,
             target_name: if id.leads_to_replica() {
-                let nodes = router.as_ref().map(|router| router.targets(*id)).unwrap_or_default();
+                let nodes = router.as_ref().map_or_default(|router| router.targets(*id));
                 let nodes: Vec<String> = nodes.into_iter().map(|node| input.name(node)).collect();
                 if nodes.is_empty() { "where it runs".to_owned() } else { some(nodes) }
             } else {
@@ -241,7 +241,7 @@ pub(super) fn links(context: &RelaysContext, input: &StatusInput<'_>) -> Vec<Lin
             link.flows += 1;
             link.sent_bytes += flow.counters.sent_bytes();
             link.received_bytes += flow.counters.received_bytes();
-            let relay = relay_of(flow.circuit).map(|relay| input.name(relay)).unwrap_or_default();
+            let relay = relay_of(flow.circuit).map_or_default(|relay| input.name(relay));
             *link.flows_by_relay.entry(relay).or_default() += 1;
             if let Some(circuit) = flow.circuit {
                 let carried = link.flows_by_circuit.entry(circuit.circuit.0.to_string()).or_default();
@@ -271,7 +271,7 @@ pub(super) fn relay_service(context: &RelaysContext) -> Option<RelayService> {
         admitted: state.as_ref().map_or(0, |state| state.counters.admitted),
         reconnects: state.as_ref().map(|state| state.counters.reconnects),
         memory_bytes: context.node.settings.resources.as_ref().and_then(|meter| meter.resident_bytes()),
-        refused: state.map(|state| state.counters.refused.clone()).unwrap_or_default(),
+        refused: state.map_or_default(|state| state.counters.refused.clone()),
         packets: counters.packets,
         bytes: counters.bytes,
     })

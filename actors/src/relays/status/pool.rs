@@ -33,7 +33,7 @@ pub(super) fn relays(context: &RelaysContext, input: &StatusInput<'_>) -> Relays
     let state = input.agreed.as_ref();
     let known = match state {
         Some(state) => state.relays(),
-        None => context.node.snapshot().map(|accepted| accepted.content.relays.clone()).unwrap_or_default(),
+        None => context.node.snapshot().map_or_default(|accepted| accepted.content.relays.clone()),
     };
     let measured = known.keys().copied().collect();
     let reports = input.reports.iter().map(|(from, report)| (*from, &report.relays)).collect_map();
@@ -57,7 +57,7 @@ pub(super) fn relays(context: &RelaysContext, input: &StatusInput<'_>) -> Relays
         let release = if id == input.me { Some(&context.node.settings.release) } else { input.releases.get(&id) };
         Relay {
             state: relay_state(&relay, missed_here || unreachable.contains(&id)),
-            reason: record.map(|record| record.ready_reason.clone()).unwrap_or_default(),
+            reason: record.map_or_default(|record| record.ready_reason.clone()),
             reachable_from,
             unreachable_from,
             connected: input.present.as_ref().map(|present| present.contains(&id)),

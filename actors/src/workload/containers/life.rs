@@ -124,7 +124,7 @@ pub(super) async fn resume(host: Arc<Host>, replica: Arc<Replica>, found: FoundF
 }
 
 async fn run_project(host: &Host, replica: &Replica, keeper: &dyn FenceHandle, conflict: Conflict<'_>) {
-    let originals = keeper.project().map(|held| held.originals).unwrap_or_default();
+    let originals = keeper.project().map_or_default(|held| held.originals);
     let mut selections = Vec::new();
     if !originals.is_empty() {
         selections.push(Selection::Ids(originals));

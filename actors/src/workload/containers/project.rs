@@ -166,10 +166,6 @@ impl ProjectHandle for Replica {
     }
 
     fn project_status(&self) -> ProjectStatus {
-        self.state()
-            .project
-            .as_ref()
-            .map(|project| project.services.project_status(self.clock.now()))
-            .unwrap_or_default()
+        self.state().project.as_ref().map_or_default(|project| project.services.project_status(self.clock.now()))
     }
 }

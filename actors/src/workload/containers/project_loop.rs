@@ -181,7 +181,7 @@ impl<'a, 'b> ProjectLoop<'a, 'b> {
 
     /// The IDs of the containers whose init process is running. The keeper knows this even if the engine hangs.
     fn running_containers(&self) -> Vec<String> {
-        self.keeper.project().map(|project| project.running).unwrap_or_default()
+        self.keeper.project().map_or_default(|project| project.running)
     }
 
     /// Returns whether the main service is running. If the project has none, any running service counts. If the main

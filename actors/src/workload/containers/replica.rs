@@ -186,7 +186,7 @@ impl ReplicaHandle for Replica {
     }
 
     fn usage(&self) -> HostUsage {
-        self.keeper().map(|keeper| keeper.usage()).unwrap_or_default()
+        self.keeper().map_or_default(|keeper| keeper.usage())
     }
 
     fn ended(&self) -> EndFuture {
@@ -321,7 +321,7 @@ impl ContainerHandle for Replica {
     }
 
     fn set_program(&self, program: &ProgramSpec) {
-        self.state().main_service = program.containers.as_ref().map(|spec| spec.service.clone()).unwrap_or_default();
+        self.state().main_service = program.containers.as_ref().map_or_default(|spec| spec.service.clone());
     }
 
     fn is_launching(&self) -> bool {

@@ -349,11 +349,11 @@ impl Services {
     }
 
     fn lifecycle(&self, container: &Container) -> Lifecycle {
-        self.container_records.get(&container.id).map(|record| record.lifecycle).unwrap_or_default()
+        self.container_records.get(&container.id).map_or_default(|record| record.lifecycle)
     }
 
     fn disposition(&self, container: &Container) -> Disposition {
-        self.container_records.get(&container.id).map(|record| record.disposition).unwrap_or_default()
+        self.container_records.get(&container.id).map_or_default(|record| record.disposition)
     }
 
     /// Whether a container belongs to the current version. An old container on standby does not, although a rollback

@@ -173,7 +173,7 @@ fn no_space_for_restore(workload: &WorkloadStatus) -> Option<Finding> {
 fn half_restored(workload: &WorkloadStatus) -> Option<Finding> {
     let name = &workload.name;
     let CleanupStatus { node, failure, .. } = workload.half_restored()?;
-    let cause = failure.as_ref().map(|failure| format!(": {failure}")).unwrap_or_default();
+    let cause = failure.as_ref().map_or_default(|failure| format!(": {failure}"));
     let message = format!("workload {name} cannot start until {node} has rolled back an interrupted restore{cause}");
     let hint = format!(
         "{node} retries automatically, so fix what is blocking it. Alternatively, start a new restore: postroad \

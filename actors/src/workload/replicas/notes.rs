@@ -68,7 +68,7 @@ impl ReplicaNotes {
             remedy: replica.remedy,
             reloaded: replica.reloaded,
             progress,
-            containers: replica.handle.containers().map(ContainerHandle::last_seen).unwrap_or_default(),
+            containers: replica.handle.containers().map_or_default(ContainerHandle::last_seen),
         }
     }
 

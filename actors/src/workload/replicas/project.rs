@@ -87,7 +87,7 @@ pub(super) fn timing(wanted: &ReplicaView, has_lease: bool) -> Timing {
     Timing {
         backoff: wanted.restart,
         start_period: check.and_then(|check| check.start_period),
-        patience: check.map(|check| check.interval * check.threshold).unwrap_or_default(),
+        patience: check.map_or_default(|check| check.interval * check.threshold),
         awaits_command: wanted.awaits_command,
         has_lease,
         is_deploying: wanted.prove_after_seconds.is_some(),

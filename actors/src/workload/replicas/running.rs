@@ -222,7 +222,7 @@ impl RunningReplica {
                     .is_some_and(|(newer, findings)| findings.may_start(view, workload, newer) && !self.takes(newer)),
             run: self.run,
             is_adopted: self.run == 0 && self.handle.containers().is_some_and(ContainerHandle::is_original),
-            reload: wanted.map(|wanted| wanted.reloaded).unwrap_or_default(),
+            reload: wanted.map_or_default(|wanted| wanted.reloaded),
             reloaded: self.reloaded,
         }
     }

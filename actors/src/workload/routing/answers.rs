@@ -39,7 +39,7 @@ impl ResponseCounts {
         let mut workloads = lock(&self.workloads);
         let mut before = std::mem::take(&mut *workloads);
         for (name, routes) in &view.routes {
-            let mut counts = before.remove(&routes.own).map(|(_, counts)| counts).unwrap_or_default();
+            let mut counts = before.remove(&routes.own).map_or_default(|(_, counts)| counts);
             counts.follow(view.trials.get(name));
             workloads.insert(routes.own, (name.clone(), counts));
         }

@@ -15,7 +15,7 @@ impl View<'_> {
             return "other relays will vote on its lease within minutes, provided that its node can reach them all"
                 .to_owned();
         }
-        let relays = self.input.agreed.as_ref().map(|state| state.relays()).unwrap_or_default();
+        let relays = self.input.agreed.as_ref().map_or_default(|state| state.relays());
         let missing =
             RELAYS_NEEDED.saturating_sub(relays.keys().filter(|id| !self.planner.is_on_control(**id)).count());
         if missing == 0 {

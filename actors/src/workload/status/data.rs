@@ -65,7 +65,7 @@ impl Data<'_> {
                 .iter()
                 .any(|trouble| matches!(trouble.kind, DataFault::Unsound | DataFault::Occupied | DataFault::NoRoom));
         let standby_report = ownership.standby.and_then(|standby| self.report(standby));
-        let uncopied = standby_report.map(|report| self.record.uncopied_roots(report)).unwrap_or_default();
+        let uncopied = standby_report.map_or_default(|report| self.record.uncopied_roots(report));
         let start_obstacle = standby_report.and_then(|report| report.start_obstacle.as_deref());
         DataStatus {
             owner: input.name(ownership.owner),

@@ -175,6 +175,6 @@ fn why_unhealthy(record: &WorkloadRecord, node: NodeId, replica: &ReplicaStatus)
         (None, None, Some(port)) => return format!("it is not accepting connections on port {port} yet"),
         (None, None, None) => return "it is about to start".to_owned(),
     };
-    let reason = replica.failed_check.as_ref().map(|reason| format!(": {reason}")).unwrap_or_default();
+    let reason = replica.failed_check.as_ref().map_or_default(|reason| format!(": {reason}"));
     format!("it has not passed its health check, {check}{reason}")
 }

@@ -195,7 +195,7 @@ impl View<'_> {
             was_writing: restore.is_writing,
             has_only_images: restore.roots.is_empty(),
             failure: if is_written { None } else { outcome.result.clone().err() },
-            untouched: outcome.result.as_ref().map(|restored| restored.untouched.clone()).unwrap_or_default(),
+            untouched: outcome.result.as_ref().map_or_default(|restored| restored.untouched.clone()),
         }
     }
 

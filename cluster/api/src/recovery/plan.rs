@@ -108,7 +108,7 @@ fn describe_unrecorded_backups(status: &WorkloadStatus, point: &Moment) -> Optio
 }
 
 fn describe_point(point: &Moment) -> String {
-    let size = point.bytes.map(|size| format!(", {}", bytes(size))).unwrap_or_default();
+    let size = point.bytes.map_or_default(|size| format!(", {}", bytes(size)));
     format!("{} ({}, taken {} ago{size})", point.summary(), point.id, point.age())
 }
 

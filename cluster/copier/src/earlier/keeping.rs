@@ -340,7 +340,7 @@ pub(crate) fn kept(disk: &Disk, state: Option<&State>) -> Result<Kept, Error> {
     let standby = state.filter(|state| state.record.role == Role::Standby);
     let newest = standby.and_then(|state| state.reported_record().copy).map(|finished| describe(finished, None));
     let has_base = newest.is_some() && standby.is_some_and(|state| catalog.bases.contains(&state.content()));
-    let roots: Vec<String> = standby.map(|state| state.digests.keys().cloned().collect()).unwrap_or_default();
+    let roots: Vec<String> = standby.map_or_default(|state| state.digests.keys().cloned().collect());
     let notes = Notes::load(disk)?;
     if standby.is_none() {
         catalog.remove_incomplete(&notes);

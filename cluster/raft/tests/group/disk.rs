@@ -12,10 +12,10 @@ use crate::support::lock;
 
 /// The files of one node. Unsynced writes are lost in a crash.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct MemoryDisk(Arc<Mutex<Files>>);
+pub(crate) struct MemoryDisk(Arc<Mutex<DiskState>>);
 
 #[derive(Debug, Default)]
-struct Files {
+struct DiskState {
     incarnation: u64,
     is_stalled: bool,
     files: BTreeMap<String, Content>,

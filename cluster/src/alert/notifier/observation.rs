@@ -54,7 +54,7 @@ impl Observations {
         let before = self.last;
         let gap = now.duration_since(self.last).min(OBSERVATION_GAP_MAX);
         for problem in self.within_bounds(problems) {
-            let levels = self.seen.remove(&problem.key()).map(|observation| observation.levels).unwrap_or_default();
+            let levels = self.seen.remove(&problem.key()).map_or_default(|observation| observation.levels);
             let is_new = levels.is_empty();
             let credit = if is_new { observing_since.since(problem.since).min(credit_max) } else { Duration::ZERO };
             let mut observation = Observation { problem, levels };

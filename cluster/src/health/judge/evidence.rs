@@ -37,7 +37,7 @@ pub(super) fn summarize_votes(
             [format!("reached again by {reaching}")].into_iter().chain(still).collect()
         }
         Some(Verdict::Unavailable) => {
-            let node = record.spec.node.map(|node| with_errors(&[node])).unwrap_or_default();
+            let node = record.spec.node.map_or_default(|node| with_errors(&[node]));
             vec![format!("its own node finds the service down: {node}")]
         }
         Some(Verdict::Unreachable) if finding.by_address => {

@@ -27,7 +27,7 @@ impl Circuit {
         if crate::mutation::ignores_lateness() {
             return;
         }
-        let delay = self.channels.get(&relay).map(Channel::last_delay).unwrap_or_default();
+        let delay = self.channels.get(&relay).map_or_default(Channel::last_delay);
         // Do not delay the failover away from the unresponsive relay itself.
         let mut others = self.channels.iter().filter(|(other, _)| self.path.relay != Some(**other));
         if !others.any(|(_, channel)| channel.just_became_unresponsive(now)) {

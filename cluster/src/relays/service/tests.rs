@@ -306,7 +306,7 @@ fn draining_relay_rejects_new_work_and_eventually_disconnects() {
     let effects = fixture.on(policy(10, &[(1, 1, 2, 3)]));
     assert_eq!(effects, [notified(12, 10, false), notified(11, 10, false), notified(13, 10, false)]);
     assert!(matches!(fixture.admit(1)[..], [Effect::Ask { connection: 11, .. }]));
-    assert!(fixture.ask(12, open(7, TARGET), GrantVerification::Absent).len() == 2);
+    assert_eq!(fixture.ask(12, open(7, TARGET), GrantVerification::Absent).len(), 2);
 }
 
 fn revoked(version: u64, routes: &[(u64, u64)]) -> Event {

@@ -52,7 +52,7 @@ impl Fleet {
     }
 
     fn consumers(&self, link: LinkId) -> BTreeSet<NodeId> {
-        self.state.policy(FIRST).routes.get(&link).map(|route| route.consumers.clone()).unwrap_or_default()
+        self.state.policy(FIRST).routes.get(&link).map_or_default(|route| route.consumers.clone())
     }
 
     fn added(&self, workload: &str) -> Version {

@@ -311,7 +311,7 @@ impl Custodian {
         if due_at > turn.now {
             return Some(due_at);
         }
-        let roots = self.view.as_ref().map(|view| view.roots.clone()).unwrap_or_default();
+        let roots = self.view.as_ref().map_or_default(|view| view.roots.clone());
         self.state.start(RunningJob { job, roots });
         effects.push(Effect::StartJob { job, view: self.view.clone() });
         None

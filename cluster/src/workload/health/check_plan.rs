@@ -199,7 +199,7 @@ mod tests {
             (CheckSpec { threshold: Some(0), ..tcp() }, Some(80), None, "threshold"),
             (CheckSpec { start_period_seconds: Some(u32::MAX), ..tcp() }, Some(80), None, "start period"),
         ] {
-            let message = spec.check(&name, port, path).err().map(|refusal| refusal.message).unwrap_or_default();
+            let message = spec.check(&name, port, path).err().map_or_default(|refusal| refusal.message);
             assert!(message.contains(expected) && message.is_empty() == expected.is_empty(), "{spec:?}: {message}");
         }
     }

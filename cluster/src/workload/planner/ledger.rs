@@ -99,7 +99,7 @@ impl Ledger {
     /// The resources that a replica needs: its limit, or otherwise the highest usage among the workload's replicas.
     #[must_use]
     pub fn need(&self, name: &Name) -> Amount {
-        self.bookings.get(name).map(|booking| booking.need).unwrap_or_default()
+        self.bookings.get(name).map_or_default(|booking| booking.need)
     }
 
     /// A host's capacity without this workload, and the number of other replicas on it.

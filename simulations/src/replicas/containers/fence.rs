@@ -300,7 +300,7 @@ impl Handle {
         let exited = |machine: &Machine| {
             let keeper = machine.keepers.get(&self.replica).filter(|keeper| keeper.project.is_none())?;
             // The keeper of a one-off outlives its process.
-            let keeper = Some(keeper).filter(|_| !is_one_off(self.replica.epoch))?;
+            let keeper = (!is_one_off(self.replica.epoch)).then_some(keeper)?;
             keeper.held.iter().find(|id| !machine.runs(id)).cloned()
         };
         while clock.now() < ends {
@@ -341,7 +341,7 @@ impl FenceHandle for Handle {
         let mut truth = self.access.engines.truth();
         let keeper = truth.machine(self.access.host).keepers.get(&self.replica);
         let project = keeper.and_then(|keeper| keeper.project.as_ref());
-        let cgroup_parent = project.map(|project| project.lasting.clone()).unwrap_or_default();
+        let cgroup_parent = project.map_or_default(|project| project.lasting.clone());
         let has_gate = project.is_some() || keeper.is_none_or(|keeper| !keeper.is_original);
         has_gate.then_some(Gate { cgroup_parent, ..Gate::default() })
     }

@@ -135,7 +135,7 @@ impl ProjectEngine for Access {
 
     fn exit_cause(&self, exited: Container) -> EngineFuture<ExitCause> {
         self.on_machine(Request::Read, move |machine| {
-            Ok(machine.containers.get(&exited.id).map(|container| container.cause).unwrap_or_default())
+            Ok(machine.containers.get(&exited.id).map_or_default(|container| container.cause))
         })
     }
 

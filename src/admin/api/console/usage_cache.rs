@@ -39,7 +39,7 @@ pub(super) struct ViewedWorkload {
 impl UsageCache {
     pub(super) fn view(&self, workload: &Name, now: MonotonicTime) -> Arc<ViewedWorkload> {
         let mut all = lock(&self.viewed);
-        let viewed = all.remove(workload).map(|(_, viewed)| viewed).unwrap_or_default();
+        let viewed = all.remove(workload).map_or_default(|(_, viewed)| viewed);
         if all.len() >= VIEWED_MAX
             && let Some(oldest) = all.iter().min_by_key(|(_, (at, _))| *at).map(|(name, _)| name.clone())
         {

@@ -43,7 +43,7 @@ impl ApiState {
     }
 
     fn relay_by_name(&self, name: &str) -> Result<NodeId, Failure> {
-        let relays = self.context().snapshot().map(|accepted| accepted.content.relays.clone()).unwrap_or_default();
+        let relays = self.context().snapshot().map_or_default(|accepted| accepted.content.relays.clone());
         let found = relays.iter().find(|(_, view)| view.name.as_str() == name).map(|(relay, _)| *relay);
         found.ok_or_else(|| {
             let names = relays.values().map(|view| view.name.as_str());

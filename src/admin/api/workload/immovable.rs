@@ -33,7 +33,7 @@ pub(super) fn check_drain(
 
     // Adding a node does not help if a problem with the data blocks the move.
     let may_add_node = status.data.is_none() || is_full;
-    let on = find(state, &name).map(|(_, record)| record.spec.on.as_slice()).unwrap_or_default();
+    let on = find(state, &name).map_or_default(|(_, record)| record.spec.on.as_slice());
     let listed: Vec<String> = on.iter().map(|id| node_name_or_id(state, *id)).collect();
     let mut unlisted = Vec::new();
     for (id, record) in &state.nodes {

@@ -127,9 +127,9 @@ fn describe_duration(entry: &TimelineEntry, ended: WallTime) -> String {
 }
 
 fn describe_outcome(entry: &TimelineEntry) -> String {
-    let place = entry.to.as_ref().map(|to| format!(" on {to}")).unwrap_or_default();
+    let place = entry.to.as_ref().map_or_default(|to| format!(" on {to}"));
     let is_loss = matches!(entry.cause, Cause::Unreachable { .. } | Cause::ReplicaFailed { .. });
-    let after = entry.ended.map(|ended| describe_duration(entry, ended)).unwrap_or_default();
+    let after = entry.ended.map_or_default(|ended| describe_duration(entry, ended));
     let outcome = match &entry.outcome {
         Outcome::Pending if is_loss => "no replacement has been reported yet".to_owned(),
         Outcome::Pending => "in progress".to_owned(),

@@ -164,7 +164,7 @@ fn state(lines: &Lines, title: String) -> Grid {
             Change::Removed => ('-', CellStyle::Bad),
             Change::Changed => ('~', CellStyle::Warn),
         };
-        let before = line.before.as_ref().map(|before| format!("{before} → ")).unwrap_or_default();
+        let before = line.before.as_ref().map_or_default(|before| format!("{before} → "));
         let key = format!("{}{}", "  ".repeat(line.depth.saturating_sub(1)), line.key);
         grid = grid.line(format!("{mark} {key:<28} {before}{}", line.value).trim_end(), style);
     }

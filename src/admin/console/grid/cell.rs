@@ -207,7 +207,7 @@ impl From<&String> for Cell {
 
 impl<T: Into<Self>> From<Option<T>> for Cell {
     fn from(content: Option<T>) -> Self {
-        content.map(Into::into).unwrap_or_default()
+        content.map_or_default(Into::into)
     }
 }
 

@@ -21,7 +21,7 @@ pub(super) const fn state(rollout: &RolloutStatus) -> State {
 }
 
 pub fn placements(history: &WorkloadHistory) -> Grid {
-    let placements = history.status.as_ref().map(WorkloadStatus::placements).unwrap_or_default();
+    let placements = history.status.as_ref().map_or_default(WorkloadStatus::placements);
     Grid::new(format!("Workload {}", history.name))
         .about("current state of each node")
         .empty("No replicas are running.")

@@ -221,7 +221,7 @@ fn data_notes(data: &DataStatus, weakness: Option<&str>) -> String {
     if let Some(change) = &data.change {
         return format!("{} is becoming the owner", change.to);
     }
-    let pause = data::pause(data).map(|pause| format!(", pause {pause}")).unwrap_or_default();
+    let pause = data::pause(data).map_or_default(|pause| format!(", pause {pause}"));
     let copy = data.promotable().map(|_| data.copy_summary() + &pause);
     let weakness = weakness.map(str::to_owned).or_else(|| copy.is_none().then(|| data.copy_summary()));
     let kept = some(data.replaced.iter().map(|replaced| &replaced.node));

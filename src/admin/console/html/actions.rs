@@ -81,7 +81,7 @@ fn cluster_audit(agreed: Option<&Audit>, query: &Query) -> Markup {
 fn forms(page: &Shown<'_>, query: &Query) -> Markup {
     let relays: Vec<&str> =
         page.overview.into_iter().flat_map(|page| &page.relays.list).map(|relay| relay.name.as_str()).collect();
-    let cards = page.overview.map(|overview| overview.cards.as_slice()).unwrap_or_default();
+    let cards = page.overview.map_or_default(|overview| overview.cards.as_slice());
     let control = cards.iter().any(|card| card.name == page.node && card.roles.contains(&Role::Control));
     html! {
         h2 { "Actions with a token" small { "for tokens with the act role" } }

@@ -105,7 +105,7 @@ fn alert(incident: &Incident<'_>, overview: &Overview, workloads: &[WorkloadStat
 
 fn remedy_button(problem: &Problem, workloads: &[WorkloadStatus]) -> Markup {
     let workload = workloads.iter().find(|workload| is_about_workload(problem, workload.name.as_str()));
-    workload.map(remedy::button).unwrap_or_default()
+    workload.map_or_default(remedy::button)
 }
 
 /// A problem's subject, linked to its page if it has one.

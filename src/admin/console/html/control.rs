@@ -32,7 +32,7 @@ pub const PAGE: Page = Page {
 };
 
 fn render(group: &Group, query: &Query) -> Markup {
-    let buttons = group.view.as_ref().map(step_down).unwrap_or_default();
+    let buttons = group.view.as_ref().map_or_default(step_down);
     let lifetimes = html! {
         (button("Change the policy lease", &catalog::POLICY_LEASE, ""))
         (button("Change the grant lifetime", &catalog::GRANT_LIFETIME, ""))

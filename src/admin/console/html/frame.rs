@@ -54,10 +54,10 @@ impl Frame {
     /// Creates the frame for a page, using the overview if it is available.
     pub fn new(overview: Option<&Overview>, serves: &str, path: &str, query: &Query) -> Self {
         Self {
-            cluster: overview.map(|overview| overview.cluster.clone()).unwrap_or_default(),
+            cluster: overview.map_or_default(|overview| overview.cluster.clone()),
             serves: serves.to_owned(),
             severity: overview.map(|overview| (overview.severity, overview.sentence.clone())),
-            cards: overview.map(|overview| overview.cards.clone()).unwrap_or_default(),
+            cards: overview.map_or_default(|overview| overview.cards.clone()),
             path: path.to_owned(),
             query: query.clone(),
             warnings: Vec::new(),

@@ -45,7 +45,7 @@ pub(crate) fn full_page(
     links: Result<&Links, &Failure>,
     query: &Query,
 ) -> Markup {
-    let carried = links.map(|page| page.links.as_slice()).unwrap_or_default();
+    let carried = links.map_or_default(|page| page.links.as_slice());
     let arranged = fleet::arrange(overview, workloads.unwrap_or_default(), carried);
     html! {
         (all_alerts(overview, workloads.unwrap_or_default()))

@@ -105,13 +105,13 @@ fn description(operation: &Operation, command: &Command) -> Description {
     // If the operation always passes a flag, that flag's help describes it best.
     let flag_help = operation.flags.first().and_then(|flag| find_flag(command, flag)?.get_help());
     let about = match operation.about {
-        "" => flag_help.or(command.get_about()).map(ToString::to_string).unwrap_or_default(),
+        "" => flag_help.or(command.get_about()).map_or_default(ToString::to_string),
         own => own.to_owned(),
     };
     let mut inputs = Vec::new();
     for id in operation.fields {
         let Some(argument) = find_argument(command, id) else { continue };
-        let value_name = argument.get_value_names().and_then(<[_]>::first).map(ToString::to_string).unwrap_or_default();
+        let value_name = argument.get_value_names().and_then(<[_]>::first).map_or_default(ToString::to_string);
         inputs.push(Input {
             id,
             flag: argument.get_long().map(str::to_owned),

@@ -179,7 +179,7 @@ impl NodeSide {
         let certificates = self.api.certificate_expiries();
         let workloads =
             metrics::Workloads { replicas: self.api.replicas(), requests: self.api.requests(), certificates };
-        let media = self.api.media().as_ref().map(postroad_host::output::media::metrics).unwrap_or_default();
+        let media = self.api.media().as_ref().map_or_default(postroad_host::output::media::metrics);
         let own = metrics::text(&stats, &rows, &servers, &workloads, &mut totals);
         let summary = metrics::summary::Summary::from(&*self.api.recent_status().await).text();
         format!("{own}{}{summary}{media}", compat::old_metrics(&own))

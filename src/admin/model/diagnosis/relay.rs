@@ -173,7 +173,7 @@ fn identity(facts: &RelayFacts<'_>) -> Finding {
     let failure = renewals.and_then(|renewals| renewals.certificate_failure.as_deref());
     if is_expired || failure.is_some() {
         let what = if is_expired { "has expired" } else { "was not renewed" };
-        let why = failure.map(|failure| format!(": {failure}")).unwrap_or_default();
+        let why = failure.map_or_default(|failure| format!(": {failure}"));
         let advice = format!("Renew it: postroad relay renew-certificate {}", facts.relay.name);
         return failed(format!("its certificate {what}{why}"), advice);
     }
@@ -206,7 +206,7 @@ fn address(facts: &RelayFacts<'_>) -> Finding {
     if !is_missed || facts.own.is_none() {
         return facts.passed();
     }
-    let reason = facts.missed_by.first().map(|(_, reason)| format!(": {reason}")).unwrap_or_default();
+    let reason = facts.missed_by.first().map_or_default(|(_, reason)| format!(": {reason}"));
     failed(
         format!("it is running, but nodes cannot reach {}{reason}", facts.relay.address),
         "Check relay.advertised and its DNS name, listen.relay, the port forward, and the firewall for UDP and TCP",

@@ -71,8 +71,7 @@ impl Path {
     /// Describes a working path in one sentence.
     pub(super) fn describe(&self) -> String {
         let round_trip = self.round_trip_us.zip(self.relays.first());
-        let round_trip =
-            round_trip.map(|(us, relay)| format!("{} over {relay}; ", microseconds(us))).unwrap_or_default();
+        let round_trip = round_trip.map_or_default(|(us, relay)| format!("{} over {relay}; ", microseconds(us)));
         match self.spare_relays {
             0 => format!("{round_trip}no other relay can take over"),
             spare => format!("{round_trip}{} can take over", plural(spare, "other relay")),

@@ -43,7 +43,7 @@ impl CounterSnapshot {
 
     fn within(&self, workload: &Name) -> LatencyBuckets {
         let histogram = self.requests.took.get(workload);
-        let counts = histogram.map(|histogram| histogram.within_ms(&REQUEST_BOUNDS_MS)).unwrap_or_default();
+        let counts = histogram.map_or_default(|histogram| histogram.within_ms(&REQUEST_BOUNDS_MS));
         REQUEST_BOUNDS_MS.map(|bound| counts.get(&bound).copied().unwrap_or(0))
     }
 }

@@ -57,7 +57,7 @@ impl DnsReport {
         let reachable = pairs.filter(|(_, node)| is_listening(node)).collect_set();
         let mut records = records::list(&page, &reachable, |node| {
             let host = plan.hosts.iter().find(|host| host.name.as_str() == node);
-            host.map(|host| records::host_addresses(host.target())).unwrap_or_default()
+            host.map_or_default(|host| records::host_addresses(host.target()))
         });
         let names = served.iter().map(|(name, _)| name.clone()).collect_set();
         let resolved = resolve(&names);

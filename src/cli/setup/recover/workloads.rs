@@ -114,7 +114,7 @@ impl<'a> Workloads<'a> {
             Action::Send(order) => match send(self.client, &self.lost, status, &order) {
                 Ok(entry) => recovery.accepted(order, entry, time()),
                 Err(failure) => {
-                    let hint = failure.hint.map(|hint| format!(". {hint}")).unwrap_or_default();
+                    let hint = failure.hint.map_or_default(|hint| format!(". {hint}"));
                     recovery.rejected(format!("{}{hint}", failure.message), time());
                 }
             },
@@ -137,7 +137,7 @@ fn send(client: &Client, lost: &LostHosts, status: &WorkloadStatus, order: &Orde
         }
         Order::Promote { standby, .. } => {
             let copy = status.data.as_ref().and_then(|data| data.copy);
-            let age = copy.map(|copy| format!(", whose copy is {} old", copy.age())).unwrap_or_default();
+            let age = copy.map_or_default(|copy| format!(", whose copy is {} old", copy.age()));
             let order = WorkloadDataOrder::Promote { node: Some(standby.clone()) };
             (endpoint::WORKLOAD_DATA_ORDER.with(name, &order), format!("promoting {standby}{age}"))
         }

@@ -65,7 +65,7 @@ pub(super) fn run(context: &Context, start: &CommandStart) -> Result<Output, Fai
         "-t changes line endings and mixes error messages into the output. For a dump or other data, use -i without -t"
             .to_owned()
     });
-    Ok(kept.map(|kept| super::to_output(&start.node, &kept.with(status))).unwrap_or_default().warn(warning))
+    Ok(kept.map_or_default(|kept| super::to_output(&start.node, &kept.with(status))).warn(warning))
 }
 
 /// Runs a command whose output goes to a file or a pipe. Returns its exit status, or `None` after `limit`.

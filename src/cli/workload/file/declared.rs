@@ -108,7 +108,7 @@ pub(in crate::cli) fn prepare(
 
 /// Copies values into the draft that the cluster chose for the workload and that the file does not set.
 fn inherit(draft: &mut Draft, before: Option<&Workload>) -> Result<(), Failure> {
-    let steps = plan(Wanted::DeclaredWorkload(draft), &before.cloned().map(Present::from).unwrap_or_default())?;
+    let steps = plan(Wanted::DeclaredWorkload(draft), &before.cloned().map_or_default(Present::from))?;
     if let Some(spec) =
         steps.iter().find_map(Step::workload).map(|(spec, _)| spec).or(before.map(|before| &before.spec))
     {

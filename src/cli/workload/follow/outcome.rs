@@ -91,7 +91,7 @@ fn serving(status: &WorkloadStatus) -> String {
         None => format!("the outgoing revision on {}", some(nodes)),
     });
     let places = places.collect::<Vec<_>>().join("; ");
-    let because = status.reason.as_ref().map(|reason| format!(": {}", printable(reason))).unwrap_or_default();
+    let because = status.reason.as_ref().map_or_default(|reason| format!(": {}", printable(reason)));
     match status.state {
         WorkloadState::Unknown => format!("It is unknown which replicas are serving{because}"),
         _ if places.is_empty() => format!("No replica is serving{because}"),

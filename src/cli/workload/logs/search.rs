@@ -48,7 +48,7 @@ impl Logs {
         }
         others.extend(workload.spec.on.iter().cloned());
 
-        let active = workload.status.as_ref().map(last_active_nodes).unwrap_or_default();
+        let active = workload.status.as_ref().map_or_default(last_active_nodes);
         let (nodes, skipped) = select_nodes(active, others);
         if !skipped.is_empty() {
             warnings.push(format!(

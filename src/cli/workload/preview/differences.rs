@@ -148,7 +148,7 @@ impl Project<'_> {
     }
 
     fn mounts(&self) -> &[Mount] {
-        self.spec.containers.as_ref().map(|containers| containers.mounts.as_slice()).unwrap_or_default()
+        self.spec.containers.as_ref().map_or_default(|containers| containers.mounts.as_slice())
     }
 
     fn recreation_reason(&self) -> Option<(&'static str, &'static str)> {

@@ -66,7 +66,7 @@ pub(super) fn list(points: &RestorePoints<'_>, style: Style) -> String {
     } else {
         let mut table = Table::new(["id", "taken", ">age", "what", ">revision", "size"]);
         for point in &points.all {
-            let revision = point.revision.map(|number| number.to_string()).unwrap_or_default();
+            let revision = point.revision.map_or_default(|number| number.to_string());
             table.row([point.id.clone(), date(point.taken), point.age(), point.summary(), revision, size(point)]);
         }
         lines.push(table.render_whole(style).trim_end().to_owned());

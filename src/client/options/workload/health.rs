@@ -204,7 +204,7 @@ fn show_check(spec: &WorkloadSpec) -> Vec<Line> {
             format!("the container's own health check, or else a connection to port {port}")
         }
     };
-    let start = plan.start_period.map(|period| format!(", start period {} s", period.as_secs())).unwrap_or_default();
+    let start = plan.start_period.map_or_default(|period| format!(", start period {} s", period.as_secs()));
     let interval = plan.interval.as_secs();
     let timeout = plan.timeout.as_secs();
     let threshold = plan.threshold;

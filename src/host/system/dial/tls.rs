@@ -87,7 +87,7 @@ enum LoadAuthoritiesError {
     /// Holds the first error from reading the certificate store, if there was one.
     #[error(
         "this host has no trusted CA certificates{}: install ca-certificates, or set SSL_CERT_FILE",
-        .0.as_ref().map(|error| format!(" ({error})")).unwrap_or_default()
+        .0.as_ref().map_or_default(|error| format!(" ({error})"))
     )]
     NoCertificates(Option<rustls_native_certs::Error>),
     #[error(transparent)]

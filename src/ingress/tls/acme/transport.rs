@@ -114,7 +114,7 @@ fn check_url(url: &str) -> Result<(), RequestError> {
 /// response to a POST, and it treats a redirect as success.
 fn unexpected(method: &Method, path: &str, status: StatusCode, body: &Value) -> Option<RequestError> {
     let is_acme_problem = method == Method::POST && !status.is_redirection() && body["type"].is_string();
-    let detail = body["detail"].as_str().map(|detail| format!(": {detail}")).unwrap_or_default();
+    let detail = body["detail"].as_str().map_or_default(|detail| format!(": {detail}"));
     (!is_acme_problem).then(|| RequestError::UnexpectedStatus { path: path.to_owned(), status, detail })
 }
 

@@ -63,7 +63,7 @@ impl Table {
     fn best_for_host(&self, host: &str, now: WallTime) -> Option<&LoadedCertificate> {
         let under =
             |name: &str, is_exact| self.by_name.get(name).into_iter().flatten().map(move |loaded| (loaded, is_exact));
-        let wildcard = host.split_once('.').map(|(_, parent)| format!("*.{parent}")).unwrap_or_default();
+        let wildcard = host.split_once('.').map_or_default(|(_, parent)| format!("*.{parent}"));
         let best = under(host, true).chain(under(&wildcard, false)).max_by_key(|(loaded, is_exact)| {
             let Validity { starts, expires } = loaded.validity;
             let is_valid = (starts..expires).contains(&now);

@@ -71,7 +71,7 @@ pub(super) fn start(
 ) -> io::Result<Handle<Responder>> {
     let handler = Handler { sockets, routes, current: Arc::new(Mutex::new(Arc::new(zone))) };
     let make = move |context: &ActorContext<Responder>| {
-        let responder = context.me.published().map(|(before, _)| before.restarted()).unwrap_or_default();
+        let responder = context.me.published().map_or_default(|(before, _)| before.restarted());
         Ok((responder, handler.clone()))
     };
     supervisor.add_actor(ID, Restart::Permanent, make).map_err(io::Error::other)

@@ -55,7 +55,7 @@ pub(super) async fn accept(connection: &Connection, drafts: &[u8]) -> Result<(u8
 
     // This is the client's first request, so its stream id and the session id are 0.
     let id = VarInt::from_u32(0);
-    let query = request.url.query().map(|query| format!("?{query}")).unwrap_or_default();
+    let query = request.url.query().map_or_default(|query| format!("?{query}"));
     let web = WebTransport {
         path: format!("{}{query}", request.url.path()),
         uni_prefix: encode(&[StreamUni::WEBTRANSPORT.0, id]),

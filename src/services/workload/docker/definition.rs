@@ -136,7 +136,7 @@ pub fn without_start_first(definition: &Definition) -> Option<(Definition, Vec<S
 /// Returns the fixed host addresses on which a definition publishes ports. The flag is `true` for UDP.
 #[doc(hidden)]
 pub fn published(definition: &Definition) -> Vec<(SocketAddr, bool)> {
-    Contents::decode(definition).map(|contents| ports::published(&contents)).unwrap_or_default()
+    Contents::decode(definition).map_or_default(|contents| ports::published(&contents))
 }
 
 /// Removes the TCP ports that conflict with the `taken` addresses from a project's definition. Returns the new
@@ -202,7 +202,7 @@ pub fn with_fingerprints(definition: &Definition, fingerprints: &BTreeMap<String
 /// decoded.
 #[doc(hidden)]
 pub fn host_uses(definition: &Definition) -> BTreeSet<HostUse> {
-    Contents::decode(definition).map(|contents| stored::host_uses(&contents)).unwrap_or_default()
+    Contents::decode(definition).map_or_default(|contents| stored::host_uses(&contents))
 }
 
 /// Adds the archive of a `config` mount to a definition. Returns the new definition and the archive's digest, or `None`

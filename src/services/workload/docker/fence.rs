@@ -267,7 +267,7 @@ impl FenceHandle for Handle {
     }
 
     fn usage(&self) -> HostUsage {
-        self.0.containers().map(|record| record.enclosure.usage()).unwrap_or_default()
+        self.0.containers().map_or_default(|record| record.enclosure.usage())
     }
 
     fn ended(&self) -> EndFuture {

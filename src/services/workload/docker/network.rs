@@ -182,7 +182,7 @@ impl ReplicaNetwork for ContainerNetwork {
     }
 
     fn listening_ports(&self, container: &Container) -> BTreeSet<u16> {
-        container.pid().map(process::listening_ports).unwrap_or_default()
+        container.pid().map_or_default(process::listening_ports)
     }
 
     fn unix_listeners(&self, container: &Container) -> Vec<UnixListener> {

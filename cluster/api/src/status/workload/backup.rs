@@ -253,7 +253,7 @@ impl DamageStatus {
     /// The recommended next step. An ordinary backup is preferred if it may help, because it deletes nothing.
     #[must_use]
     pub fn remedy(&self, workload: Option<&Name>, has_last_try_failed: bool) -> String {
-        let name = workload.map(|name| format!(" {name}")).unwrap_or_default();
+        let name = workload.map_or_default(|name| format!(" {name}"));
         if self.needs_repair(has_last_try_failed) {
             format!("Create a complete backup and delete the damaged ones: postroad backups repair{name}")
         } else {

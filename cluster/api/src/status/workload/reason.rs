@@ -191,7 +191,7 @@ impl WorkloadStatus {
 
     /// Like `unreported_clause`, but formatted for appending to a sentence.
     fn unreported_suffix(&self) -> String {
-        self.unreported_clause().map(|clause| format!("; {clause}")).unwrap_or_default()
+        self.unreported_clause().map_or_default(|clause| format!("; {clause}"))
     }
 
     /// Returns the candidate nodes that have no serving replica.

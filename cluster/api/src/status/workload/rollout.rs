@@ -73,7 +73,7 @@ impl RolloutStatus {
     pub fn summary(&self) -> String {
         let revision = self.revision;
         let target = self.target();
-        let why = |error: &Option<RolloutError>| error.as_ref().map(RolloutError::sentence).unwrap_or_default();
+        let why = |error: &Option<RolloutError>| error.as_ref().map_or_default(RolloutError::sentence);
         let cause = if self.is_manual_rollback {
             format!("an operator reverted revision {revision}")
         } else {
@@ -118,7 +118,7 @@ impl RolloutError {
     }
 
     pub(super) fn sentence(&self) -> String {
-        let place = self.node.as_ref().map(|node| format!(" on {node}")).unwrap_or_default();
+        let place = self.node.as_ref().map_or_default(|node| format!(" on {node}"));
         format!("{place}: {}", self.reason)
     }
 }

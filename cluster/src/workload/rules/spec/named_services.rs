@@ -36,7 +36,7 @@ pub(super) fn check(name: &Name, spec: &WorkloadSpec, cluster: &dyn ClusterInfo)
 /// Rejects a change that makes an address point to a nonexistent service. An automatic rollback can leave such an
 /// address behind, and that address does not block later changes.
 pub(super) fn check_addresses(name: &Name, before: Option<&WorkloadSpec>, spec: &WorkloadSpec) -> Result<(), Refusal> {
-    let known = before.map(absent_services).unwrap_or_default();
+    let known = before.map_or_default(absent_services);
     match absent_services(spec).into_iter().find(|service| !known.contains(service)) {
         Some(service) => invalid(
             format!("an address of {name} refers to service {service}, which does not exist"),

@@ -186,7 +186,7 @@ impl Source<'_> {
             arguments.push(option("--project-directory", &Path::new(".").join(directory)));
         }
         let (mut response, _) = self.canonical(arguments, &query_model.to_string()).await?;
-        Ok(response.pointer_mut("/services/a/environment").map(Value::take).unwrap_or_default())
+        Ok(response.pointer_mut("/services/a/environment").map_or_default(Value::take))
     }
 
     pub(super) async fn canonical(

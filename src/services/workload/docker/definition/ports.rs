@@ -134,8 +134,7 @@ pub(crate) async fn check(plan: &ContainerPlan) -> Result<(), EngineError> {
     let definition = if plan.data.is_standby && publishes(plan) { plan.definition.as_ref() } else { None };
     let ports = definition
         .and_then(|definition| Contents::decode(definition).ok())
-        .map(|contents| published(&contents))
-        .unwrap_or_default();
+        .map_or_default(|contents| published(&contents));
     if ports.iter().find_map(obstacle).is_none() {
         return Ok(());
     }

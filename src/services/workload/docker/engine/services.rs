@@ -84,7 +84,7 @@ async fn write(workload: Name, work: impl FnOnce(&Name) -> io::Result<()> + Send
 
 /// Restores the files in a plan's relative bind mounts if a later revision replaced them.
 fn follow_deployed_files(persistent: &PersistentDirectory, plan: &ContainerPlan) {
-    let desired = plan.definition.as_ref().map(fingerprints).unwrap_or_default();
+    let desired = plan.definition.as_ref().map_or_default(fingerprints);
     for mount in plan.program.containers.iter().flat_map(|containers| &containers.mounts) {
         let fingerprint = desired.get(&mount.source).map(String::as_str);
         if let Err(error) = refill::follow(persistent, Path::new(&mount.source), fingerprint) {

@@ -278,7 +278,7 @@ impl Watch<'_> {
                         None
                     }
                     FromNode::Pause(request) => {
-                        let groups = Some(self.containers.record.enclosure.in_use()).filter(|_| self.detach.is_none());
+                        let groups = self.detach.is_none().then_some(self.containers.record.enclosure.in_use());
                         self.countdown.on_pause(&request, groups.ok_or(RELEASING), self.node);
                         None
                     }

@@ -49,7 +49,7 @@ impl Engines {
         let engine = EngineReport { version: "Docker".to_owned(), platform: "linux/amd64".to_owned(), problem };
         let original = self.originals.get(&node).map(|state| OriginalReport { added, state: *state, problem: None });
         WorkloadReport {
-            engine: Some(engine).filter(|_| !self.without.contains(&node)),
+            engine: (!self.without.contains(&node)).then_some(engine),
             preparations: prepared.collect(),
             originals: original.map(|report| (api(), report)).into_iter().collect(),
             ..WorkloadReport::default()

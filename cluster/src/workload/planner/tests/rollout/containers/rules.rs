@@ -103,7 +103,7 @@ fn service_references_require_an_existing_service_and_level_4() {
         cluster.apply(WorkloadAction::Secret(secret)).unwrap();
         let is_project = wanted.program.workload_kind().has_services();
         let action = if is_project { define(wanted, None, sealed(1)) } else { put("api", wanted) };
-        let error_message = cluster.apply(action.clone()).err().map(|refusal| refusal.message).unwrap_or_default();
+        let error_message = cluster.apply(action.clone()).err().map_or_default(|refusal| refusal.message);
         assert!(
             error_message.contains(refusal) && error_message.is_empty() == refusal.is_empty(),
             "{error_message}: {action:?}"
