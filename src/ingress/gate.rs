@@ -169,7 +169,8 @@ fn redirect_to_tls(host: &str, port: u16, uri: &Uri) -> Reply {
 
 /// Uses 308, because it makes the client keep its method and body. A 301 does not (RFC 9110, 15.4).
 fn redirect(location: String, reason: &'static str) -> Reply {
-    match HeaderValue::try_from(location) {
+    // A path may contain unescaped UTF-8, which the conversion from a string rejects.
+    match HeaderValue::try_from(location.into_bytes()) {
         Ok(location) => Reply { location: Some(location), ..Reply::new(StatusCode::PERMANENT_REDIRECT, reason) },
         Err(_) => Reply::bad_request("the request target is not a path"),
     }

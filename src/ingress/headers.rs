@@ -270,7 +270,7 @@ mod tests {
 
     fn head(headers: &[(&str, &str)]) -> Parts {
         let request = Request::get("/").header("host", "Example.org.:8080");
-        let request = headers.iter().fold(request, |request, (name, value)| request.header(*name, *value));
+        let request = headers.iter().fold(request, |request, (name, value)| request.header(*name, value.as_bytes()));
         request.body(()).unwrap().into_parts().0
     }
 

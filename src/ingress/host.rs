@@ -78,7 +78,7 @@ mod tests {
 
     fn host(version: Version, target: &str, lines: &[&str]) -> Result<Option<Host>, &'static str> {
         let request = Request::get(target).version(version);
-        let request = lines.iter().fold(request, |request, line| request.header("host", *line));
+        let request = lines.iter().fold(request, |request, line| request.header("host", line.as_bytes()));
         Host::from_request(&request.body(()).unwrap().into_parts().0)
     }
 

@@ -72,6 +72,8 @@ fn all_request_forms_reach_their_workload() {
     assert_eq!(curl(&["--http1.0", &secure]).status(), 200);
     let response = curl(&["--header", "Host: c.test", &format!("{plain}/x?y")]);
     assert!(response.status() == 308 && response.0.contains("location: https://c.test/x?y\r\n"), "{response:?}");
+    let response = rest(site.send(1, "GET /café?é HTTP/1.1\r\nHost: c.test\r\nConnection: close\r\n\r\n"));
+    assert!(response.0.contains("location: https://c.test/café?é\r\n"), "{response:?}");
     let response = curl(&[&secure.replace("https", "http")]);
     assert!(response.status() == 400 && response.0.ends_with("this port needs https://\n"), "{response:?}");
     // The node only waits a few seconds for such a client, and an overloaded machine may take that long for one

@@ -13,7 +13,7 @@ pub fn plain(status: StatusCode, kind: &'static str, body: impl Into<Body>) -> R
 /// Redirects the browser to another URL.
 pub(super) fn redirect(address: &str) -> Response {
     let mut response = plain(StatusCode::SEE_OTHER, "text/plain", "elsewhere");
-    if let Ok(address) = HeaderValue::from_str(address) {
+    if let Ok(address) = HeaderValue::from_bytes(address.as_bytes()) {
         response.headers_mut().insert(header::LOCATION, address);
     }
     response
