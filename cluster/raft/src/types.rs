@@ -1,7 +1,10 @@
 //! Defines openraft's types and converts between them and our wire types. The conversions validate external data and
 //! reject out-of-range numbers and invalid memberships.
 
-use std::{collections::BTreeMap, fmt};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    fmt,
+};
 
 use openraft::{
     BasicNode, EntryPayload, Membership,
@@ -108,7 +111,7 @@ pub(crate) fn vote_record(vote: &Vote) -> VoteRecord {
 }
 
 pub(crate) fn membership(record: MembershipRecord) -> Result<Members, RecordError> {
-    if !(1..=2).contains(&record.voters.len()) {
+    if !(1..=2).contains(&record.voters.len()) || record.voters.iter().any(BTreeSet::is_empty) {
         return Err(RecordError::Membership);
     }
     let voters = record.voters.into_iter().map(|set| set.into_iter().map(|node| node.0).collect()).collect();
@@ -185,7 +188,6 @@ pub(crate) fn meta_record(meta: &Meta) -> Option<StateSnapshotMeta> {
 
 #[cfg(test)]
 mod tests {
-    use std::collections::BTreeSet;
 
     use super::*;
 

@@ -150,7 +150,8 @@ fn voter_with_a_stalled_disk_does_not_count_toward_quorum() {
 fn new_leader_accepts_a_change_immediately() {
     world(11, |world| async move {
         let world = world.group(3).await;
-        let (leader, successor) = (world.member(node(1)), world.member(node(2)));
+        let leader = world.member(node(1));
+        let successor = world.member(node(2));
         let mut leadership = successor.leadership();
         let adding = async {
             leadership.until(|now| now.leader == Some(node(2))).await.unwrap();
