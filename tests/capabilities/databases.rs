@@ -145,14 +145,12 @@ fn node_runs_balancer_from_the_cluster_list() {
 
     // A node without a file for an assigned balancer reports that, also in the cluster's status.
     hosts.cli(0, &format!("balancer add stock --to s1={one} --on web-1 --on ams-1")).done();
-    let balancer_problems = |status: &Value| {
-        let problems = status["problems"].as_array().into_iter().flatten();
-        problems
-            .filter(|problem| problem["subject"].as_str().is_some_and(|subject| subject.starts_with("balancer stock")))
-            .count()
+    let problems_about = |status: &Value, subject: &str| {
+        status["problems"].as_array().into_iter().flatten().filter(|problem| problem["subject"] == subject).count()
     };
-    hosts.until(1, "status", |status| balancer_problems(status) == 1);
-    hosts.until(0, "status", |status| balancer_problems(status) == 2);
+    let subjects = ["balancer stock on web-1", "balancer stock on ams-1"];
+    hosts.until(1, "status", |status| subjects.iter().all(|subject| problems_about(status, subject) > 0));
+    hosts.until(0, "status", |status| subjects.iter().all(|subject| problems_about(status, subject) == 1));
     hosts.cli(0, "balancer remove stock --yes").done();
 
     // It stops once it is removed.

@@ -130,7 +130,12 @@ fn is_reported(alert: &Problem, known: &[Problem]) -> bool {
 
 /// Like [`is_reported`], but also matches `known` problems that cover the alert for this particular node.
 fn is_reported_for(alert: &Problem, node: &str, known: &[Problem]) -> bool {
-    is_reported(alert, known) || known.iter().any(|problem| !problem.local && problem.covers(alert, node))
+    // The control nodes use a single code for everything that a node reports about a balancer.
+    let is_same_balancer = |problem: &Problem| {
+        problem.code == "BALANCER_ERROR" && alert.code == "BALANCER_NOT_CONFIGURED" && problem.subject == alert.subject
+    };
+    let covers = |problem: &Problem| !problem.local && (problem.covers(alert, node) || is_same_balancer(problem));
+    is_reported(alert, known) || known.iter().any(covers)
 }
 
 fn alert_problem(alert: Problem, nodes: &[&str]) -> Problem {
@@ -139,8 +144,9 @@ fn alert_problem(alert: Problem, nodes: &[&str]) -> Problem {
     // These hints end with a command about an actor, which needs to specify the node.
     let is_about_actor = matches!(alert.code.as_str(), "MAILBOX_GROWS" | "ACTOR_STUCK" | "ACTOR_RESTARTS");
     let on = if is_about_actor { format!(" --on {first}") } else { String::new() };
+    let place = format!(" on {}", nodes.join(", "));
     Problem {
-        subject: format!("{} on {}", alert.subject, nodes.join(", ")),
+        subject: format!("{}{place}", alert.subject.strip_suffix(&place).unwrap_or(&alert.subject)),
         message: format!("{first} reports: {}{others}", alert.message),
         // Attribute the hint to its source, because a compromised node could suggest anything.
         hint: format!("{first} suggests: {}{on}", alert.hint),
