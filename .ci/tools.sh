@@ -108,7 +108,7 @@ build_standard_library() {
         --manifest-path "$own/lib/rustlib/src/rust/library/std/Cargo.toml" \
         --features backtrace,panic-unwind --target "$triple" --target-dir "$own/build"
     mkdir -p "$own/build/done/lib"
-    cp "$own/build/$triple"/release/deps/*.rlib "$own/build/done/lib"
+    cp "$own/build/$triple"/release/build/*/*/out/lib*.{rlib,rmeta} "$own/build/done/lib"
     mv "$own/build/done" "$own/lib/rustlib/$triple"
     rm -r "$own/build"
 }

@@ -13,7 +13,7 @@ use std::{
 pub const PROGRAM_VARIABLE: &str = "CARGO_BIN_EXE_postroad";
 
 static PROGRAM: LazyLock<String> = LazyLock::new(|| {
-    let path = env::var_os(PROGRAM_VARIABLE).map_or_else(program_beside_deps, PathBuf::from);
+    let path = env::var_os(PROGRAM_VARIABLE).map_or_else(program_above_test, PathBuf::from);
     assert!(path.is_file(), "{} is missing: build it, or set {PROGRAM_VARIABLE} to the binary's path", path.display());
     path.into_os_string().into_string().expect("the binary's path should be UTF-8")
 });
@@ -30,11 +30,12 @@ pub fn program() -> &'static str {
     &PROGRAM
 }
 
-/// The fallback for a test that Cargo did not start. Test binaries are in `PROFILE/deps`, and `postroad` is in
-/// `PROFILE`.
-fn program_beside_deps() -> PathBuf {
+/// The fallback for a test that Cargo did not start. `postroad` is in the profile's directory, and test binaries are
+/// somewhere below it.
+fn program_above_test() -> PathBuf {
     let test = env::current_exe().unwrap();
-    test.ancestors().nth(2).expect("a test binary should be in the deps directory").join("postroad")
+    let mut candidates = test.ancestors().map(|directory| directory.join("postroad"));
+    candidates.find(|path| path.is_file()).unwrap_or_else(|| panic!("build postroad, or set {PROGRAM_VARIABLE}"))
 }
 
 /// The `tmp` directory of the build, for files that outlive a test.
