@@ -26,7 +26,7 @@
 //! - `poll`, `publisher`, `signer`: decide when to send a snapshot, build it, and sign it
 //! - `reports`, `forward`: hold reports and forward them to the leader
 //! - [`client`]: calls other control nodes
-//! - `moved`: holds the new addresses of control nodes until the cluster has committed them
+//! - `moved`, `new_addresses`: reconnect control nodes whose addresses changed without quorum
 //! - `one_way`: handles a control node that the others cannot connect to
 //! - `tunnel`: opens a stream to any node
 //! - `pinning`: keeps trusting the agreed control nodes if a snapshot falsely revokes them
@@ -60,6 +60,7 @@ mod level;
 mod log_trace;
 mod maintenance;
 pub(crate) mod moved;
+mod new_addresses;
 pub(crate) mod one_way;
 mod pinning;
 mod poll;

@@ -29,6 +29,7 @@ use postroad_transport::{
 };
 use tokio::task::JoinSet;
 
+use super::new_addresses::MovedControls;
 use crate::{
     control::{ControlContext, log_trace},
     dial::{self, DialError},
@@ -86,6 +87,7 @@ pub(super) fn is_removal(closed: &CloseReason) -> bool {
 pub struct ControlClient {
     context: OnceLock<Weak<ControlContext>>,
     open: Mutex<BTreeMap<NodeId, Arc<tokio::sync::Mutex<Option<Connection>>>>>,
+    pub(super) moved: MovedControls,
 }
 
 impl ControlClient {
@@ -205,7 +207,7 @@ impl ControlClient {
 fn address(context: &ControlContext, to: NodeId) -> Option<String> {
     let agreed = context.consensus.as_ref().and_then(|consensus| consensus.state().controls().remove(&to));
     let recorded = agreed.or_else(|| context.node.stored_identity().controls.remove(&to))?;
-    Some(context.moved.resolve(to, recorded))
+    Some(context.client.moved.resolve(to, recorded))
 }
 
 /// Carries Raft's messages through the client. It is a separate handle because the consensus owns its transport.

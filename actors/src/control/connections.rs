@@ -76,7 +76,7 @@ impl ControlHandler {
 
     fn dial(&self, node: NodeId, address: String, me: &Me) {
         let context = Arc::clone(&self.context);
-        let address = context.moved.resolve(node, address);
+        let address = context.client.moved.resolve(node, address);
         let reason = format!("{address} did not respond within {} s", DIAL_TIMEOUT.as_secs());
         let timed_out = Event::DialFailed { node, reason, removed: false };
         let work = async move {

@@ -23,7 +23,7 @@ use postroad_runtime::locks::{lock, read, write};
 use postroad_transport::connection::Connection;
 use tokio::sync::{Notify, Semaphore};
 
-use super::{client::ControlClient, moved::MovedControls, reports::ReportQueue};
+use super::{client::ControlClient, reports::ReportQueue};
 use crate::{
     addresses,
     component::Reporter,
@@ -90,7 +90,6 @@ pub struct ControlContext {
     pub(super) last_delivery: Mutex<Option<(NodeId, MonotonicTime)>>,
     /// The hash of the last content that came with a digest, and that digest.
     pub(super) digest: Mutex<Option<([u8; 32], ContentDigest)>>,
-    pub(super) moved: MovedControls,
     pub(super) pinning: UnauditedPinning,
     pub(super) role: RoleChange,
 }
@@ -143,7 +142,6 @@ impl ControlContext {
             reports: ReportQueue::default(),
             last_delivery: Mutex::default(),
             digest: Mutex::default(),
-            moved: MovedControls::default(),
             pinning: UnauditedPinning::default(),
             role: RoleChange::default(),
         });

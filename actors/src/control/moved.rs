@@ -4,28 +4,14 @@
 //! operator therefore supplies the new addresses. They affect only where this node dials: the peer's certificate still
 //! proves its identity, and the membership does not change.
 
-use std::{collections::BTreeMap, sync::Mutex};
+use std::collections::BTreeMap;
 
 use postroad_cluster::{
     id::NodeId,
     refusal::{Refusal, code},
 };
-use postroad_runtime::locks::lock;
 
 use super::{ControlContext, broken_pairs, search};
-
-/// The new addresses of control nodes, by node and outdated address. They are kept only in memory.
-#[derive(Debug, Default)]
-pub(super) struct MovedControls(Mutex<BTreeMap<(NodeId, String), String>>);
-
-impl MovedControls {
-    /// Returns the address to dial for a control node whose recorded address is `recorded`.
-    pub(super) fn resolve(&self, node: NodeId, recorded: String) -> String {
-        let key = (node, recorded);
-        let moved = lock(&self.0).get(&key).cloned();
-        moved.unwrap_or(key.1)
-    }
-}
 
 /// The addresses of the control nodes in the Raft state.
 fn agreed_addresses(context: &ControlContext) -> BTreeMap<NodeId, String> {
@@ -60,9 +46,8 @@ pub(crate) async fn connect(context: &ControlContext, address: &str) -> Result<N
         tracing::warn!(control = %found, address, recorded = agreed, "using an operator's address for a control node");
         // Raft dials the address from the state. Snapshots and reports use the stored address, which may differ.
         let stored = node.stored_identity().controls.remove(&found);
-        let mut moved = lock(&context.moved.0);
         for recorded in stored.into_iter().chain([agreed]) {
-            moved.insert((found, recorded), address.to_owned());
+            context.client.moved.insert(found, recorded, address);
         }
     }
     Ok(found)
@@ -71,7 +56,7 @@ pub(crate) async fn connect(context: &ControlContext, address: &str) -> Result<N
 /// Forgets the entries whose outdated address is in neither the Raft state nor the snapshot's list of control nodes. A
 /// node can then return to its old address.
 pub(super) fn forget_committed(context: &ControlContext, in_snapshot: &BTreeMap<NodeId, String>) {
-    lock(&context.moved.0).retain(|(node, recorded), _| {
-        in_snapshot.get(node) == Some(recorded) || agreed_addresses(context).get(node) == Some(recorded)
+    context.client.moved.retain(|node, recorded| {
+        in_snapshot.get(&node) == Some(recorded) || agreed_addresses(context).get(&node) == Some(recorded)
     });
 }
