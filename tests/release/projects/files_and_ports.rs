@@ -83,8 +83,11 @@ fn check_shows_only_specific_findings_and_lists_unset_variables_together() {
 fn deploy_without_env_file_does_not_blank_variables() {
     let Some(env) = new_env() else { return };
     let files = |step: u32| {
-        project(&env, &format!("environment: {{ URL: 'pg://$SHOP_KEY@db', EXTRA: '$SHOP_EXTRA', STEP: '{step}' }}"))
+        let environment = format!("{{ URL: 'pg://$SHOP_KEY@db', EXTRA: '$SHOP_EXTRA', STEP: '{step}' }}");
+        project(&env, &format!("environment: {environment}, env_file: ['web.env$SHOP_STAGE']"))
     };
+    // Compose rejects a placeholder in `SHOP_STAGE`, because only this file exists.
+    write(&env, "web.env", "MODE=live\n");
     let url = || env.engine(0).run("docker exec shop-web-1 sh -c 'echo $URL'");
     let variables = write(&env, ".env", "SHOP_KEY=hush\n");
     workload(&env, &format!("add shop {} --on ams-1 {SERVED}", files(1))).done();

@@ -41,11 +41,24 @@ impl Tool {
         )?;
         let unset = warnings.iter().filter_map(|warning| messages::unset_variable(warning)).collect_set();
         if unset.is_empty() {
-            return check(differences, &unset, &model, Some(&model));
+            return check(differences, &unset, &model, &model, true);
         }
         let tool = self.with_placeholders(unset.iter().map(|name| (*name).to_owned()).collect());
-        let filled = read_model(&tool, files, options).await.ok().map(|(filled, _)| filled);
-        check(differences, &unset, &model, filled.as_ref())
+        if let Ok((filled, _)) = read_model(&tool, files, options).await {
+            return check(differences, &unset, &model, &filled, true);
+        }
+        // Compose rejects a placeholder at the start of a path or as an IP address. Fill in the other variables.
+        let mut accepted = Vec::new();
+        let mut filled = model.clone();
+        for name in &unset {
+            accepted.push((*name).to_owned());
+            if let Ok((read, _)) = read_model(&self.with_placeholders(accepted.clone()), files, options).await {
+                filled = read;
+            } else {
+                accepted.pop();
+            }
+        }
+        check(differences, &unset, &model, &filled, accepted.len() == unset.len())
     }
 }
 
@@ -71,13 +84,14 @@ fn setting<'a>(model: &'a Value, Difference { service, key, .. }: &Difference) -
     }
 }
 
-/// `filled` is the model with placeholders in the `unset` variables. It is `None` if Compose rejected a placeholder, in
-/// which case any setting may depend on those variables.
+/// `filled` is the model with placeholders in the `unset` variables. `is_complete` is false if Compose rejected a
+/// placeholder, in which case a published port may depend on that variable.
 fn check(
     differences: &[Difference],
     unset: &BTreeSet<&str>,
     model: &Value,
-    filled: Option<&Value>,
+    filled: &Value,
+    is_complete: bool,
 ) -> Result<(), Failure> {
     let mut variables = BTreeSet::new();
     let mut settings = Vec::new();
@@ -85,7 +99,8 @@ fn check(
         let value = setting(model, difference);
         // Compose does not warn about a variable that is listed without a value and is not set.
         let passed_through = difference.key.strip_prefix("environment.").filter(|_| value.is_some_and(Value::is_null));
-        let is_interpolated = filled.is_none_or(|filled| setting(filled, difference) != value);
+        let is_uncertain = !is_complete && difference.key == "ports";
+        let is_interpolated = is_uncertain || setting(filled, difference) != value;
         if is_interpolated {
             variables.extend(unset.iter().copied());
         }
@@ -126,20 +141,24 @@ mod tests {
     fn rejects_only_changes_that_depend_on_an_unset_variable() {
         let unset = BTreeSet::from(["PASSWORD"]);
         let filled = model("1");
-        for (key, change, filled, expected) in [
-            ("environment.URL", KeyChange::Changed, Some(&filled), Some("PASSWORD")),
-            ("command", KeyChange::Changed, Some(&filled), Some("PASSWORD")),
-            ("file /site.conf", KeyChange::Changed, Some(&filled), Some("PASSWORD")),
-            ("environment.TOKEN", KeyChange::Removed, Some(&filled), Some("TOKEN")),
-            ("environment.URL", KeyChange::Added, Some(&filled), None),
-            ("environment.MODE", KeyChange::Changed, Some(&filled), None),
-            ("environment.OLD", KeyChange::Removed, Some(&filled), None),
-            ("user", KeyChange::Changed, Some(&filled), None),
-            ("user", KeyChange::Changed, None, Some("PASSWORD")),
-            ("", KeyChange::Removed, None, None),
+        for (key, change, is_complete, expected) in [
+            ("environment.URL", KeyChange::Changed, true, Some("PASSWORD")),
+            ("command", KeyChange::Changed, true, Some("PASSWORD")),
+            ("file /site.conf", KeyChange::Changed, true, Some("PASSWORD")),
+            ("environment.TOKEN", KeyChange::Removed, true, Some("TOKEN")),
+            ("environment.URL", KeyChange::Added, true, None),
+            ("environment.MODE", KeyChange::Changed, true, None),
+            ("environment.OLD", KeyChange::Removed, true, None),
+            ("user", KeyChange::Changed, true, None),
+            ("user", KeyChange::Changed, false, None),
+            ("environment.URL", KeyChange::Changed, false, Some("PASSWORD")),
+            ("ports", KeyChange::Changed, true, None),
+            ("ports", KeyChange::Changed, false, Some("PASSWORD")),
+            ("", KeyChange::Removed, false, None),
         ] {
             let difference = Difference { service: "web".to_owned(), key: key.to_owned(), change };
-            let message = check(&[difference], &unset, &model(""), filled).err().map(|failure| failure.message);
+            let message =
+                check(&[difference], &unset, &model(""), &filled, is_complete).err().map(|failure| failure.message);
             let variables = message.as_deref().and_then(|message| message.rsplit(": ").next());
             assert_eq!(variables, expected, "{key} {change:?}");
         }
