@@ -43,6 +43,7 @@ struct Target {
 struct Failures {
     count: u64,
     first: MonotonicTime,
+    last: MonotonicTime,
     reason: String,
 }
 
@@ -51,9 +52,10 @@ fn is_recent(at: MonotonicTime, now: MonotonicTime) -> bool {
 }
 
 impl Target {
-    fn failing(&self, now: MonotonicTime) -> Option<&Failures> {
+    /// The result does not depend on the current time, because an idle link provides no new evidence.
+    fn failing(&self) -> Option<&Failures> {
         let failed = self.failed.as_ref()?;
-        let was_reached = self.reached.is_some_and(|at| is_recent(at, now));
+        let was_reached = self.reached.is_some_and(|at| is_recent(at, failed.last));
         (failed.count >= TARGET_FAILURES_MIN || !was_reached).then_some(failed)
     }
 }
@@ -67,15 +69,15 @@ impl TargetHealth {
         if target.generation != generation {
             *target = untried();
         }
-        let was_failing = target.failing(now).is_some();
+        let was_failing = target.failing().is_some();
         let before = target.failed.take();
         if let Some(reason) = failure {
             let (count, first) = before.map_or((1, now), |before| (before.count + 1, before.first));
-            target.failed = Some(Failures { count, first, reason: shortened(reason, REASON_BYTES_MAX) });
+            target.failed = Some(Failures { count, first, last: now, reason: shortened(reason, REASON_BYTES_MAX) });
         } else {
             target.reached = Some(now);
         }
-        was_failing != target.failing(now).is_some()
+        was_failing != target.failing().is_some()
     }
 
     /// Forgets a link that no longer ends at this node.
@@ -86,7 +88,7 @@ impl TargetHealth {
     /// The targets that are currently failing.
     pub fn failing(&self, now: MonotonicTime) -> impl Iterator<Item = (LinkId, TargetFailure)> {
         self.0.iter().filter_map(move |(link, target)| {
-            let Failures { count, first, reason } = target.failing(now)?;
+            let Failures { count, first, reason, .. } = target.failing()?;
             let generation = target.generation;
             let seconds = now.duration_since(*first).as_secs();
             Some((*link, TargetFailure { generation, connections: *count, seconds, reason: reason.clone() }))
@@ -128,7 +130,7 @@ mod tests {
             ("----+", None),
             ("----.", Some(4)),
             ("+---..", Some(3)),
-            ("+-.", Some(1)),
+            ("+-.", None),
             ("----.-", Some(5)),
             ("----.+", None),
             ("+>-", Some(1)),
