@@ -164,7 +164,7 @@ enum Verb {
         workload: Name,
         /// The revision number from workload history [default: the last proven revision before the current one]
         revision: Option<u32>,
-        /// Do not ask for confirmation on a terminal if that revision uses different data
+        /// Do not ask for confirmation on a terminal if that revision uses different data or a previous secret value
         #[arg(long)]
         yes: bool,
         #[command(flatten)]
