@@ -37,7 +37,9 @@ fn fill_disk(fleet: &DataHosts) {
         port += 1;
         let ends = format!("--from par-1=127.0.0.1:{port} --to fra-1=127.0.0.1:{port}");
         fleet.hosts().cli(0, &format!("link add link-{port} {ends}")).done();
-        problem(&fleet.hosts().cli(0, "status").json["data"], "STORE_UNWRITABLE").is_some()
+        // `status` also asks par-1 directly, under another subject, before the leader has received its report.
+        let status = fleet.hosts().cli(0, "status").json;
+        problem(&status["data"], "STORE_UNWRITABLE").is_some_and(|problem| problem["subject"] == "node par-1")
     });
 }
 

@@ -61,6 +61,8 @@ impl Places {
     /// Sets the number of database nodes that the balancer uses.
     async fn list(&self, databases: usize) {
         let consensus = self.world.hosts[AMS].node.as_ref().unwrap().control().consensus.clone().unwrap();
+        // A leader that has just restarted may not have applied its log yet.
+        consensus.read_index().await.unwrap();
         let known = consensus.state().balancers.get(&orders()).map(|record| record.changed);
         let name = orders();
         let spec = self.spec(databases);

@@ -74,7 +74,10 @@ fn control_connect_restores_quorum_after_all_control_nodes_moved() {
         };
         let is_committed = || (0..3).all(|index| knows_all(&world, index));
         until_slowly("the new addresses are committed", seconds(60), is_committed).await;
-        node(&world, web).connect_control(&expected[0]).await.unwrap();
+        // The plain node may already have found a control node through a relay.
+        if let Err(refusal) = node(&world, web).connect_control(&expected[0]).await {
+            assert_eq!(refusal.code, code::RECOVERY_REFUSED);
+        }
         until_slowly("the plain node has the new addresses", seconds(30), || knows_all(&world, web)).await;
 
         // The repair does not depend on the addresses in memory.
