@@ -8,7 +8,7 @@ use postroad_simulations::{
     network::PathCondition,
     world::{HostPlan, World},
 };
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 
 use super::controls;
 use crate::{
@@ -100,8 +100,13 @@ fn control_node_needed_for_quorum_recovers_when_its_clock_is_corrected() {
         start_behind(&mut world, &[0]).await;
         sleep(seconds(10)).await;
         world.crash(2);
+        let deadline = Instant::now() + seconds(90);
         correct_clocks(&world, &[0], seconds(90)).await;
-        world.propose(Action::PolicyLeaseRenew).await.unwrap();
+        // A leader without quorum contacts its followers only every few seconds.
+        while let Err(refusal) = world.propose(Action::PolicyLeaseRenew).await {
+            assert!(Instant::now() < deadline, "{refusal}");
+            sleep(seconds(1)).await;
+        }
     });
 }
 
