@@ -121,16 +121,28 @@ fn slow_but_steady_reader_is_not_disconnected() {
 }
 
 #[test]
-fn node_at_connection_limit_returns_503_until_idle_connections_time_out() {
+fn node_at_connection_limit_returns_503_and_idle_connections_time_out() {
     let Some(site) = IngressSite::start("connections_max = 4\nidle_timeout_seconds = 5\nbody_bytes_max = 100") else {
         return;
     };
     site.add("site", &["http://*"]);
     let mut open = vec![site.send(2, ""), site.send(3, GET), site.send(4, GET), site.get_over_http2("/")];
-    assert_eq!(CurlResponse::read(&mut site.send(5, GET)).status(), 503);
     for tcp in &mut open {
         tcp.read_to_end(&mut Vec::new()).expect("the node should close an idle connection");
     }
+    drop(open);
+
+    // These connections must be busy, because an idle connection would be closed for the new client.
+    let busy = [2, 3, 4, 7].map(|source| {
+        eventually("a download starts", || {
+            let mut tcp = site.send(source, "GET /endless HTTP/1.1\r\nHost: a\r\n\r\n");
+            let mut status_line = [0; 12];
+            tcp.read_exact(&mut status_line).unwrap();
+            status_line.ends_with(b"200").then_some(tcp)
+        })
+    });
+    assert_eq!(CurlResponse::read(&mut site.send(5, GET)).status(), 503);
+    drop(busy);
     eventually("new connections are accepted again", || {
         (CurlResponse::read(&mut site.send(5, GET)).status() == 200).then_some(())
     });
