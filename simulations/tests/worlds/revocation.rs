@@ -280,7 +280,7 @@ fn pending_and_stale_revocations_are_counted() {
         assert_eq!(counted(&case), (1, 0));
         let message = |case: &Revoked, code: &str| {
             let problems = case.fleet.fleet_status().problems;
-            problems.into_iter().find(|problem| problem.code == code).map(|problem| problem.message).unwrap_or_default()
+            problems.into_iter().find(|problem| problem.code == code).map_or_default(|problem| problem.message)
         };
         case.fleet.fleet_status();
         tokio::time::sleep(seconds(11)).await;

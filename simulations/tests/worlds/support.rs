@@ -198,7 +198,7 @@ impl Fleet {
 
     /// The relays that the pair has chosen for its new connections.
     pub(crate) fn assigned_relays(&self) -> Vec<NodeId> {
-        self.pair().map(|pair| pair.assigned_relays.clone()).unwrap_or_default()
+        self.pair().map_or_default(|pair| pair.assigned_relays.clone())
     }
 
     /// The host of the relay that carries the newest flow.

@@ -107,7 +107,7 @@ fn note(shapes: &Shapes, step: &Step, outcome: &Outcome, found: &mut LinesByFile
         add(ROUTES, format!("api {} {}", exchange.method, pattern(&exchange.path)), "route".to_owned());
     }
     if let Some(exit) = outcome.exit {
-        let code = outcome.json["error"]["code"].as_str().map(|code| format!(", {code}")).unwrap_or_default();
+        let code = outcome.json["error"]["code"].as_str().map_or_default(|code| format!(", {code}"));
         let name = if step.fails { step.line.clone() } else { command_name(&words) };
         add(EXITS, format!("{name} on {}", step.node), format!("exit {exit}{code}"));
     }

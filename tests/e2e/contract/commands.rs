@@ -65,8 +65,7 @@ fn of_help(program: &Program, words: &[&str], found: &mut Lines) {
             let parts: Vec<&str> = entry.split([' ', ',']).filter(|part| !part.is_empty()).collect();
             let flags: Vec<&str> = parts.iter().copied().take_while(|part| part.starts_with('-')).collect();
             let noted = |key: &str| entry.split_once(key).and_then(|(_, rest)| rest.split([']', '=']).next());
-            let values: Vec<&str> =
-                noted("[possible values: ").map(|list| list.split(", ").collect()).unwrap_or_default();
+            let values: Vec<&str> = noted("[possible values: ").map_or_default(|list| list.split(", ").collect());
             let takes_value = parts[flags.len()].starts_with(['<', '[']);
             match heading {
                 "Commands" => of_help(program, &[words, &parts[..1]].concat(), found),

@@ -116,7 +116,7 @@ impl DesiredState {
 
     /// What the container of a service reports in [`observe`].
     fn version(&self, index: usize) -> String {
-        let shared = self.shared_variable.map(|value| value.to_string()).unwrap_or_default();
+        let shared = self.shared_variable.map_or_default(|value| value.to_string());
         format!("{}:{} own={} shared={shared}", SERVICES[index].0, self.tags[index], self.variables[index])
     }
 }

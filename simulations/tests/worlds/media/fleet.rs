@@ -240,7 +240,7 @@ impl MediaFleet {
             ("it was cut off", self.isolated_since.get(&index)),
             ("a relay that it counts on died", missed.map(|(_, since)| since).min()),
         ] {
-            let ago = since.map(Instant::elapsed).unwrap_or_default();
+            let ago = since.map_or_default(Instant::elapsed);
             assert!(ago <= table.max_age() + STEP, "{at:?}: still placing, although {what} {ago:?} ago");
         }
         let knows_no_more = routing.local().iter().all(|(relay, own)| own.state <= findings.state(table, relay));
