@@ -198,13 +198,17 @@ provide_cargo_deny() {
     fi
 }
 
-# Uses the machine's Node.js. .ci/eslint/package.json specifies the required version.
+# Uses the machine's Node.js, whose required version is in .ci/eslint/package.json. The packages are installed outside
+# the repository, so that its checks do not see them.
 provide_eslint() {
-    if [ .ci/eslint/node_modules/.package-lock.json -nt .ci/eslint/package-lock.json ]; then
+    export POSTROAD_ESLINT=$HOME/.cache/postroad-eslint
+    if [ -d "$POSTROAD_ESLINT/node_modules" ] && diff --brief --exclude node_modules .ci/eslint "$POSTROAD_ESLINT"; then
         return
     elif ! command -v npm >/dev/null; then
         echo "npm is missing; install Node.js 26 or later" >&2
         exit 1
     fi
-    npm ci --prefix .ci/eslint --ignore-scripts --silent
+    mkdir -p "$POSTROAD_ESLINT"
+    cp --recursive .ci/eslint/. "$POSTROAD_ESLINT"
+    npm ci --prefix "$POSTROAD_ESLINT" --ignore-scripts --loglevel error
 }
