@@ -130,7 +130,7 @@ impl KeptSources<'_> {
     }
 
     /// Records a refill. It deletes files that are missing locally only if the user confirms that. Returns the
-    /// fingerprint of the last deployed files, including those of this refill.
+    /// fingerprint of the most recently deployed files, including the files that this refill deploys.
     fn plan_refill(
         &self,
         settled: &mut Settled,

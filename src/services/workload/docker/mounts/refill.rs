@@ -183,7 +183,7 @@ pub(crate) fn follow(lasting: &PersistentDirectory, path: &Path, desired: Option
     })
 }
 
-/// Packs those of the `selected` files that a modified copy has, so that a rollback never brings back a program's old
+/// Packs only the `selected` files that exist in a modified copy, so that a rollback never restores a program's old
 /// data. `draft` is a path for temporary files. Returns `None` if the files are too large.
 fn pack_selected(
     lasting: &PersistentDirectory,
