@@ -121,7 +121,8 @@ impl TcpFallback {
     pub const fn uses_tcp(&self, is_of_channel: bool) -> bool {
         match self.phase {
             Phase::Tcp { .. } => true,
-            Phase::Returning { .. } => is_of_channel,
+            // If UDP was only slow, the relay still knows the session by its UDP address.
+            Phase::Returning { .. } => is_of_channel && self.blocked.is_some(),
             _ => false,
         }
     }
@@ -425,6 +426,13 @@ mod tests {
             play(&mut fallback, &woken);
             assert!(fallback.is_idle(), "{fallback:?}");
         }
+    }
+
+    #[test]
+    fn channel_packets_return_immediately_if_udp_was_only_slow() {
+        let mut fallback = blocked();
+        play(&mut fallback, &[(2_020, Event::ProbeAnswered, Some(Effect::Announce))]);
+        assert!(!fallback.uses_tcp(true) && !fallback.uses_tcp(false));
     }
 
     #[test]
