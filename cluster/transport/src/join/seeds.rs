@@ -2,7 +2,7 @@
 //! join.
 
 use std::{
-    collections::BTreeSet,
+    collections::{BTreeSet, VecDeque},
     fmt,
     net::SocketAddr,
     sync::{Arc, Mutex, PoisonError},
@@ -101,7 +101,8 @@ impl fmt::Debug for JoinOptions {
 }
 
 /// Joins a cluster by trying the seeds in order. A rejection is final. A seed that is unreachable, belongs to another
-/// cluster or is temporarily unable to decide is skipped.
+/// cluster or is temporarily unable to decide is skipped. The first seed that connects but does not respond is tried
+/// once more at the end.
 ///
 /// # Errors
 /// Returns a [`JoinError`] if the join fails. A join is idempotent: a retry with the same token and key gets the same
@@ -122,15 +123,24 @@ pub async fn join_reading(reads: Level, options: JoinOptions) -> Result<Joined, 
     let quinn = quinn::Endpoint::new_with_abstract_socket(config, None, socket, Arc::new(DriverRuntime::current()))
         .map_err(|error| JoinError::Socket(error.to_string()))?;
     let mut attempts = Vec::new();
-    for addresses in options.seeds.iter().take(JOIN_SEEDS_MAX) {
+    let mut pending: VecDeque<Vec<SocketAddr>> = options.seeds.iter().take(JOIN_SEEDS_MAX).cloned().collect();
+    let mut may_retry = true;
+    while let Some(mut left) = pending.pop_front() {
         // One name may resolve to several control nodes, so try the other addresses after an inconclusive response.
-        let mut left: Vec<SocketAddr> = addresses.iter().copied().take(JOIN_SEEDS_MAX).collect();
+        left.truncate(JOIN_SEEDS_MAX);
         while let Some((seed, dialled)) = connect_to_seed(&quinn, &options, reads, &left, &mut attempts).await {
-            match try_seed(&options, seed, dialled).await {
+            let failure = match try_seed(&options, seed, dialled).await {
                 Ok(joined) => return Ok(joined),
                 Err(Failure::Final(refusal)) => return Err(JoinError::Refused { seed, refusal }),
-                Err(Failure::Next(failure)) => attempts.push((seed, failure)),
+                Err(Failure::Next(failure)) => failure,
+            };
+            // A seed can lose a connection that this side considers established. For example, it ignores the end of
+            // the handshake if the socket switched between TCP and UDP meanwhile, as it does when the seed was paused.
+            if may_retry && matches!(failure, SeedFailure::Closed(_) | SeedFailure::TimedOut(_)) {
+                may_retry = false;
+                pending.push_back(vec![seed]);
             }
+            attempts.push((seed, failure));
             left.retain(|address| attempts.iter().all(|(failed, _)| failed != address));
         }
     }

@@ -42,6 +42,8 @@ enum Behaviour {
     Slow,
     /// Accepts the join, but issues a certificate for a different key.
     WrongKey,
+    /// Drops its first connection without a response.
+    LosesFirstConnection,
 }
 
 /// The verifiers of tokens and, once used, the key that has used each.
@@ -69,6 +71,9 @@ impl Control {
         });
         let serving = Arc::clone(&control);
         tokio::spawn(async move {
+            if behaviour == Behaviour::LosesFirstConnection {
+                drop(serving.node.endpoint.accept().await);
+            }
             while let Some(InboundPeer::Joiner(joiner)) = serving.node.endpoint.accept().await {
                 let one = Arc::clone(&serving);
                 tokio::spawn(async move {
@@ -337,6 +342,17 @@ fn tries_all_seed_addresses_without_waiting_for_unreachable_ones() {
         let joined = join(JoinOptions { seeds, ..joining(&world, "10.0.7.1:1", &[], &secret).options }).await.unwrap();
         assert_eq!(joined.through, honest.node.address);
         assert!(begin.elapsed() < Duration::from_secs(1), "{:?}", begin.elapsed());
+    });
+}
+
+#[test]
+fn retries_a_seed_that_lost_the_connection() {
+    paused(|| async {
+        let world = world(12);
+        let control = Control::start(&world, 1, Behaviour::LosesFirstConnection);
+        let seeds = [control.node.address, address("10.0.8.1:9443")];
+        let joined = join(joining(&world, "10.0.7.1:1", &seeds, &control.token()).options).await.unwrap();
+        assert_eq!(joined.through, control.node.address);
     });
 }
 
