@@ -140,13 +140,20 @@ impl NodeHandle {
     pub async fn connect_control(&self, address: &str) -> Result<BTreeMap<NodeId, String>, Refusal> {
         let node = self.context();
         let control = self.control();
-        if moved::is_missing_members(control) {
-            let found = moved::connect(control, address).await?;
-            return Ok(collect::map([(found, address.to_owned())]));
-        }
         let identity = node.stored_identity();
         let mut connected = identity.controls.clone();
         connected.retain(|known, _| control.connections().contains_key(known));
+        if moved::is_missing_members(control) {
+            match moved::connect(control, address).await {
+                Ok(found) => {
+                    connected.insert(found, address.to_owned());
+                    return Ok(connected);
+                }
+                // With a leader, the checks below report that this node is already connected.
+                Err(_) if control.group().is_some_and(|group| group.leader().is_some()) => {}
+                Err(refusal) => return Err(refusal),
+            }
+        }
         if connected.values().any(|known| known == address) {
             return Ok(connected);
         }

@@ -88,6 +88,19 @@ fn control_connect_restores_quorum_after_all_control_nodes_moved() {
 }
 
 #[test]
+fn control_connect_is_rejected_as_before_while_only_one_member_is_down() {
+    run(|| async {
+        let mut world = three_controls(318).await;
+        world.kill(2);
+        sleep(seconds(30)).await;
+        let refusal = node(&world, 0).connect_control("ber:9443").await.unwrap_err();
+        assert_eq!(refusal.code, code::RECOVERY_REFUSED);
+        let controls = node(&world, 0).connect_control(&new_address(&world, 1)).await.unwrap();
+        assert_eq!(controls.len(), 2, "{controls:?}");
+    });
+}
+
+#[test]
 fn new_address_is_not_reported_as_rejected_without_a_leader() {
     run(|| async {
         let mut world = three_controls(315).await;
