@@ -149,8 +149,10 @@ fn set(context: &Context, name: &Name, file: Option<&Path>, following: &Followin
     );
     let mut by_entry: BTreeMap<u64, Vec<Name>> = BTreeMap::new();
     for rollout in rollouts {
-        let (workload, _) = present::workload(&context.client()?, &rollout.workload)?;
-        if let Some(warning) = shared_warning(&workload.name, &workload.spec, |used| used.name == *name) {
+        // The secret is already stored, so a failed lookup must not fail the command. It only provides a warning.
+        if let Ok((workload, _)) = present::workload(&context.client()?, &rollout.workload)
+            && let Some(warning) = shared_warning(&workload.name, &workload.spec, |used| used.name == *name)
+        {
             let line = format!("workload {}: all services restart, because they share secret {name}", workload.name);
             ProgressOutput::new(context.style, context.global.json).line(line);
             output.warnings.push(warning);
