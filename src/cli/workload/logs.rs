@@ -139,7 +139,10 @@ impl Logs {
     /// Fetches a node's most recent lines that match the filter, along with any warnings.
     fn recent(&self, context: &Context, node: &str, filter: &Filter) -> Result<(WorkloadOutput, Vec<String>), Failure> {
         // Only a search on the node needs to know where to stop.
-        let since = filter.since.filter(|_| self.search.is_some()).map_or_default(|since| since.0.to_string());
+        let since = match filter.since {
+            Some(since) if self.search.is_some() => since.0.to_string(),
+            _ => String::new(),
+        };
         let (mut part, mut warnings) = self.fetch(context, node, &[("since", &since)])?;
         let earlier = |before: &str| Ok(self.fetch(context, node, &[("since", &since), ("before", before)])?.0);
         warnings.extend(filter.select(&mut part, earlier));

@@ -121,7 +121,7 @@ impl JoinService for Control {
                 return JoinResponse::Refused(Refusal::new(code::NO_LEADER, "no leader", "Try later."));
             }
             Behaviour::Slow => std::future::pending::<()>().await,
-            Behaviour::Honest | Behaviour::WrongKey => {}
+            Behaviour::Honest | Behaviour::WrongKey | Behaviour::LosesFirstConnection => {}
         }
         {
             let mut tokens = self.tokens.lock().unwrap();

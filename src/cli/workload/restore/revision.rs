@@ -11,9 +11,8 @@ use postroad_cluster::printable::{printable, some};
 /// there is no [`SkippedData`].
 pub(super) fn describe_other_images(points: &RestorePoints<'_>, point: &Moment, host: &str) -> Vec<String> {
     let name = &points.status.name;
-    let (Some(target), Some(current)) = (points.rollback_target(point), points.status.revision) else {
-        return Vec::new();
-    };
+    let Some(target) = points.rollback_target(point) else { return Vec::new() };
+    let Some(current) = points.status.revision else { return Vec::new() };
     let effect = if points.missing_images(host).is_some() {
         format!("cannot start afterwards, because {host} does not have the images of revision {current}")
     } else {

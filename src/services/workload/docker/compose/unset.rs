@@ -98,7 +98,10 @@ fn check(
     for difference in differences.iter().filter(|difference| overwrites_setting(difference)) {
         let value = setting(model, difference);
         // Compose does not warn about a variable that is listed without a value and is not set.
-        let passed_through = difference.key.strip_prefix("environment.").filter(|_| value.is_some_and(Value::is_null));
+        let passed_through = match value {
+            Some(Value::Null) => difference.key.strip_prefix("environment."),
+            _ => None,
+        };
         let is_uncertain = !is_complete && difference.key == "ports";
         let is_interpolated = is_uncertain || setting(filled, difference) != value;
         if is_interpolated {
