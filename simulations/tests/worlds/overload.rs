@@ -31,8 +31,9 @@ use crate::{
     workload::{AMS, DB, FRA, PAR, WEB, api, change, cut, moved, place, running, spec, three_controls},
 };
 
-/// The CPU that all nodes of the overloaded fleet share. With 10% more, a relay crash does not starve any node.
-const CROWDED: Processor = Processor { number: 0, millicores: 400, wait_ms: (0, 0) };
+/// The CPU that all nodes of the overloaded fleet share. With 400 millicores, a relay crash does not starve any
+/// node. With 320, the grace period starts too late for some nodes, and they lose their sessions.
+const CROWDED: Processor = Processor { number: 0, millicores: 360, wait_ms: (0, 0) };
 
 /// When the relay dies, within the second in which each flow is used once. A reconnection storm either sustains itself
 /// or never starts, and any code change may avoid it at one particular time, so several times are tried.
