@@ -449,6 +449,9 @@ impl Circuit {
             }
             let quick = channel.burst_due(now) && (!stranded || channel.awaited() < PATH_PROBES_AWAITED_MAX);
             let in_round = round.is_some() && (!rests || channel.recheck_due(now));
+            if channel.connected && in_round && stranded && channel.missed_in_row() >= PATH_PROBE_MISSES_MAX {
+                effects.push(Effect::CheckUdp { relay });
+            }
             if channel.connected && (in_round || quick) {
                 self.probe(now, relay, round, effects);
             }

@@ -19,6 +19,9 @@ pub const HEADER_BYTES: usize = 16;
 /// Marks a path that started after an outage. Both ends resend whatever may have been lost.
 pub const FLAG_RESEND: u8 = 1;
 
+/// Marks a probe that asks the peer to test its UDP path to the relay. Releases up to 0.4.0 only echo the probe.
+pub(crate) const FLAG_CHECK_UDP: u8 = 2;
+
 /// The size of a probe or echo body without padding: a sequence number and a tag.
 pub const PROBE_BODY_BYTES: usize = 16;
 
@@ -40,7 +43,7 @@ pub enum PacketType {
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub struct Header {
     pub packet_type: PacketType,
-    /// See [`FLAG_RESEND`]. Unknown flags are ignored.
+    /// See [`FLAG_RESEND`] and `FLAG_CHECK_UDP`. Unknown flags are ignored.
     pub flags: u8,
     /// The low bits of the path's generation.
     pub generation: u16,

@@ -118,6 +118,18 @@ fn flow_survives_mtu_drop_on_only_path() {
     });
 }
 
+// The receiving end is idle, and sends nothing that the path would drop.
+#[test]
+fn idle_flow_survives_mtu_drop_on_only_path() {
+    run(|| async {
+        let mut fleet = Fleet::new(123, PathCondition::default(), 0).await;
+        let mut flow = fleet.open().await;
+        tokio::time::sleep(seconds(30)).await;
+        fleet.narrow(fleet.relays[0], 1_000);
+        within("both ends fall back to TCP", seconds(10), transfer(&mut flow, 20_000)).await;
+    });
+}
+
 /// Counts the datagrams that are dropped from now on. In these tests, only oversized datagrams are dropped.
 fn count_losses(fleet: &Fleet) -> Arc<AtomicUsize> {
     let lost = Arc::new(AtomicUsize::new(0));

@@ -217,6 +217,10 @@ pub enum Effect {
         /// The time since the last acknowledgement before the stall.
         duration: Duration,
     },
+    /// The circuit has no relay, and its probes through `relay` keep getting lost. Both ends should test whether UDP
+    /// still carries large packets to that relay, because an end that sends only small packets notices no loss.
+    #[doc(hidden)]
+    CheckUdp { relay: NodeId },
 }
 
 /// A channel as `status` shows it.

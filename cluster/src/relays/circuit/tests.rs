@@ -181,7 +181,7 @@ impl Simulation {
                     }
                 }
                 Effect::Stalled { reason, duration } => self.ends[end].stalls.push((reason, duration)),
-                Effect::RelayUsable { .. } | Effect::RelaySuspected { .. } => {}
+                Effect::RelayUsable { .. } | Effect::RelaySuspected { .. } | Effect::CheckUdp { .. } => {}
             }
         }
     }
@@ -965,4 +965,36 @@ proptest! {
         prop_assert!(later.is_empty(), "{later:?}");
         prop_assert!(simulation.stall(A, settled.2) < ms(50) && simulation.stall(B, settled.2) < ms(50));
     }
+}
+
+#[test]
+fn udp_is_checked_once_per_round_only_while_no_relay_works() {
+    let relay = NodeId(10);
+    let mut circuit = Circuit::new(MonotonicTime::ZERO, NodeId(1), NodeId(2), CIRCUIT_PACKET_BYTES);
+    let mut now = MonotonicTime::ZERO;
+    let mut effects = Vec::new();
+    circuit.on(now, Event::ChannelAdded { relay, shares: BTreeSet::new() }, &mut effects);
+    circuit.on(now, Event::Connected, &mut effects);
+    let mut checks_in_ten_seconds = |bytes_max: u32| {
+        let mut checks = 0;
+        for _ in 0..1_000 {
+            now = now.saturating_add(ms(10));
+            for effect in core::mem::take(&mut effects) {
+                match effect {
+                    Effect::Probe { sequence, bytes, .. } if bytes <= bytes_max => {
+                        circuit.on(now, Event::ProbeAnswered { relay, sequence }, &mut effects);
+                    }
+                    Effect::CheckUdp { .. } => checks += 1,
+                    _ => {}
+                }
+            }
+            circuit.on(now, Event::Tick(TransportCounters::default()), &mut effects);
+        }
+        checks
+    };
+    // The channel has never been a candidate, so there is no `RelaySuspected` that could start the TCP fallback.
+    assert!(checks_in_ten_seconds(1_000) > 0);
+    assert_eq!(checks_in_ten_seconds(1_000), 10);
+    assert!(checks_in_ten_seconds(CIRCUIT_PACKET_BYTES) <= 2);
+    assert_eq!(checks_in_ten_seconds(CIRCUIT_PACKET_BYTES), 0);
 }

@@ -19,7 +19,9 @@ use crate::{
         frames::InFlight,
         status::{ChannelSpec, CircuitCounters, CircuitEvent, CircuitSpec, UsableChannel},
     },
-    packet::{FLAG_RESEND, HEADER_BYTES, Header, PROBE_BODY_BYTES, PacketType, PathKey, expand_generation},
+    packet::{
+        FLAG_CHECK_UDP, FLAG_RESEND, HEADER_BYTES, Header, PROBE_BODY_BYTES, PacketType, PathKey, expand_generation,
+    },
     resend_buffer::{Entry, ResendBuffer},
 };
 
@@ -176,16 +178,37 @@ impl Inner {
                 self.common.emit(CircuitEvent::ChannelProven { circuit, relay, round_trip });
             }
             Effect::RelaySuspected { relay } => {
-                if let Some((fallback, channel)) = self.common.fallback.as_ref().zip(self.channels.get(&relay)) {
-                    fallback.suspect(channel.address, Duration::ZERO);
-                }
+                self.check_udp(relay);
                 self.common.emit(CircuitEvent::ChannelSilent { circuit, relay });
             }
             Effect::NoRelay => self.common.emit(CircuitEvent::NoRelay { circuit }),
             Effect::Stalled { reason, duration } => {
                 self.common.emit(CircuitEvent::Stalled { circuit, reason, duration });
             }
+            Effect::CheckUdp { relay } => {
+                self.check_udp(relay);
+                self.ask_peer_to_check_udp(relay);
+            }
         }
+    }
+
+    /// Tests whether UDP carries large packets to `relay`. The node falls back to TCP if it does not.
+    fn check_udp(&self, relay: NodeId) {
+        if let Some((fallback, channel)) = self.common.fallback.as_ref().zip(self.channels.get(&relay)) {
+            fallback.suspect(channel.address, Duration::ZERO);
+        }
+    }
+
+    /// Sends a probe that is small enough for any path. No real probe has its sequence number, zero, so an echo does
+    /// not count as proof that the relay works.
+    fn ask_peer_to_check_udp(&self, relay: NodeId) {
+        let Some(mut header) = self.header(PacketType::Probe, relay, self.circuit.path()) else { return };
+        let Some(channel) = self.channels.get(&relay) else { return };
+        header.flags |= FLAG_CHECK_UDP;
+        let mut packet = [0; HEADER_BYTES + PROBE_BODY_BYTES];
+        packet[..HEADER_BYTES].copy_from_slice(&header.encode());
+        // If the socket is full, the next round repeats the request.
+        let _ = self.common.put(&single(channel.address, &packet));
     }
 
     fn take(&mut self, now: MonotonicTime, take: PathChange) {
@@ -383,12 +406,15 @@ impl Inner {
         let _ = self.common.put(&single(address, &self.scratch));
     }
 
-    /// Turns a probe into its echo and sends it back.
+    /// Turns a probe into its echo and sends it back, or tests UDP if the probe asks for that.
     pub(super) fn reply_to_probe(&mut self, now: MonotonicTime, relay: NodeId, packet: &mut [u8], max: u32) {
         let Some(header) = self.header(PacketType::Echo, relay, self.circuit.path()) else { return };
         let Some(wire) = self.channels.get_mut(&relay) else { return };
         if !wire.echo_limit.take(now, max) {
             return;
+        }
+        if Header::parse(packet).is_some_and(|probe| probe.flags & FLAG_CHECK_UDP != 0) {
+            return self.check_udp(relay);
         }
         packet[..HEADER_BYTES].copy_from_slice(&header.encode());
         let (sequence, tag) = packet[HEADER_BYTES..HEADER_BYTES + PROBE_BODY_BYTES].split_at_mut(8);
