@@ -2,7 +2,7 @@
 //! join.
 
 use std::{
-    collections::{BTreeSet, VecDeque},
+    collections::BTreeSet,
     fmt,
     net::SocketAddr,
     sync::{Arc, Mutex, PoisonError},
@@ -101,8 +101,8 @@ impl fmt::Debug for JoinOptions {
 }
 
 /// Joins a cluster by trying the seeds in order. A rejection is final. A seed that is unreachable, belongs to another
-/// cluster or is temporarily unable to decide is skipped. The first seed that connects but does not respond is tried
-/// once more at the end.
+/// cluster or is temporarily unable to decide is skipped. The first seed that loses the connection is tried once more
+/// at the end.
 ///
 /// # Errors
 /// Returns a [`JoinError`] if the join fails. A join is idempotent: a retry with the same token and key gets the same
@@ -123,28 +123,45 @@ pub async fn join_reading(reads: Level, options: JoinOptions) -> Result<Joined, 
     let quinn = quinn::Endpoint::new_with_abstract_socket(config, None, socket, Arc::new(DriverRuntime::current()))
         .map_err(|error| JoinError::Socket(error.to_string()))?;
     let mut attempts = Vec::new();
-    let mut pending: VecDeque<Vec<SocketAddr>> = options.seeds.iter().take(JOIN_SEEDS_MAX).cloned().collect();
-    let mut may_retry = true;
-    while let Some(mut left) = pending.pop_front() {
-        // One name may resolve to several control nodes, so try the other addresses after an inconclusive response.
-        left.truncate(JOIN_SEEDS_MAX);
-        while let Some((seed, dialled)) = connect_to_seed(&quinn, &options, reads, &left, &mut attempts).await {
-            let failure = match try_seed(&options, seed, dialled).await {
-                Ok(joined) => return Ok(joined),
-                Err(Failure::Final(refusal)) => return Err(JoinError::Refused { seed, refusal }),
-                Err(Failure::Next(failure)) => failure,
-            };
-            // A seed can lose a connection that this side considers established. For example, it ignores the end of
-            // the handshake if the socket switched between TCP and UDP meanwhile, as it does when the seed was paused.
-            if may_retry && matches!(failure, SeedFailure::Closed(_) | SeedFailure::TimedOut(_)) {
-                may_retry = false;
-                pending.push_back(vec![seed]);
-            }
-            attempts.push((seed, failure));
-            left.retain(|address| attempts.iter().all(|(failed, _)| failed != address));
+    for addresses in options.seeds.iter().take(JOIN_SEEDS_MAX) {
+        if let Some(result) = try_addresses(&quinn, &options, reads, addresses, &mut attempts).await {
+            return result;
         }
     }
+    // A running seed can lose a connection. For example, it ignores the rest of a handshake after the socket has
+    // switched between TCP and UDP, which happens if the seed was paused.
+    if let Some(&(seed, _)) = attempts.iter().find(|(_, failure)| is_lost_connection(failure))
+        && let Some(result) = try_addresses(&quinn, &options, reads, &[seed], &mut attempts).await
+    {
+        return result;
+    }
     Err(JoinError::NoAnswer(attempts))
+}
+
+/// Whether the connection was closed, or got no response after its handshake.
+fn is_lost_connection(failure: &SeedFailure) -> bool {
+    matches!(failure, SeedFailure::Closed(_) | SeedFailure::TimedOut(JOIN_ANSWER_TIMEOUT))
+}
+
+/// Tries the addresses of one seed. Returns `None` if there is no final response. Failures are added to `attempts`.
+async fn try_addresses(
+    quinn: &quinn::Endpoint,
+    options: &JoinOptions,
+    reads: Level,
+    addresses: &[SocketAddr],
+    attempts: &mut Vec<(SocketAddr, SeedFailure)>,
+) -> Option<Result<Joined, JoinError>> {
+    // One name may resolve to several control nodes, so try the other addresses after an inconclusive response.
+    let mut left: Vec<SocketAddr> = addresses.iter().copied().take(JOIN_SEEDS_MAX).collect();
+    loop {
+        let (seed, dialled) = connect_to_seed(quinn, options, reads, &left, attempts).await?;
+        match try_seed(options, seed, dialled).await {
+            Ok(joined) => return Some(Ok(joined)),
+            Err(Failure::Final(refusal)) => return Some(Err(JoinError::Refused { seed, refusal })),
+            Err(Failure::Next(failure)) => attempts.push((seed, failure)),
+        }
+        left.retain(|address| attempts.iter().all(|(failed, _)| failed != address));
+    }
 }
 
 /// A connection to a control node, and the trust anchors that were verified in its handshake.
