@@ -2,7 +2,8 @@
 //!
 //! ```text
 //! byte  0      type: 1 data, 2 probe, 3 echo, 4 challenge; the two highest bits are clear, unlike in our QUIC packets
-//!       1      flags: 1 the path started after an outage; 2 is ignored but reserved, because earlier releases set it
+//!       1      flags: 1 the path started after an outage; 2 is ignored but reserved, because earlier releases set it;
+//!              4 the probe asks the peer to test UDP
 //!       2..4   generation of the path, its low 16 bits, little endian
 //!       4..8   MAC of the path; zero while the circuit has no key
 //!       8..16  token of the channel, little endian; the relay rewrites it
@@ -20,7 +21,7 @@ pub const HEADER_BYTES: usize = 16;
 pub const FLAG_RESEND: u8 = 1;
 
 /// Marks a probe that asks the peer to test its UDP path to the relay. Releases up to 0.4.0 only echo the probe.
-pub(crate) const FLAG_CHECK_UDP: u8 = 2;
+pub(crate) const FLAG_CHECK_UDP: u8 = 4;
 
 /// The size of a probe or echo body without padding: a sequence number and a tag.
 pub const PROBE_BODY_BYTES: usize = 16;
