@@ -130,17 +130,12 @@ pub async fn join_reading(reads: Level, options: JoinOptions) -> Result<Joined, 
     }
     // A running seed can lose a connection. For example, it ignores the rest of a handshake after the socket has
     // switched between TCP and UDP, which happens if the seed was paused.
-    if let Some(&(seed, _)) = attempts.iter().find(|(_, failure)| is_lost_connection(failure))
+    if let Some(&(seed, _)) = attempts.iter().find(|(_, failure)| matches!(failure, SeedFailure::Closed(_)))
         && let Some(result) = try_addresses(&quinn, &options, reads, &[seed], &mut attempts).await
     {
         return result;
     }
     Err(JoinError::NoAnswer(attempts))
-}
-
-/// Whether the connection was closed, or got no response after its handshake.
-fn is_lost_connection(failure: &SeedFailure) -> bool {
-    matches!(failure, SeedFailure::Closed(_) | SeedFailure::TimedOut(JOIN_ANSWER_TIMEOUT))
 }
 
 /// Tries the addresses of one seed. Returns `None` if there is no final response. Failures are added to `attempts`.
