@@ -93,7 +93,7 @@ fn control_connect_is_rejected_as_before_while_only_one_member_is_down() {
         let mut world = three_controls(318).await;
         world.kill(2);
         sleep(seconds(30)).await;
-        let refusal = node(&world, 0).connect_control("ber:9443").await.unwrap_err();
+        let refusal = node(&world, 0).connect_control(&new_address(&world, 2)).await.unwrap_err();
         assert_eq!(refusal.code, code::RECOVERY_REFUSED);
         let controls = node(&world, 0).connect_control(&new_address(&world, 1)).await.unwrap();
         assert_eq!(controls.len(), 2, "{controls:?}");
