@@ -117,7 +117,8 @@ impl<'a> Push<'a> {
             let is_foreign = |exported: &Exported| {
                 exported.is_from_registry && !platforms.iter().any(|host| exported.image.fits(host))
             };
-            match local::export(reference, &platforms)? {
+            let export = if own.contains(reference) { local::export } else { local::export_if_complete };
+            match export(reference, &platforms)? {
                 Some(exported) if own.contains(reference) || !is_foreign(&exported) => {
                     if own.contains(reference) || !exported.is_from_registry {
                         draft.built_images.insert((*reference).to_owned());

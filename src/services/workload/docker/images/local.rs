@@ -39,6 +39,19 @@ pub struct Exported {
     archive: Arc<Archive>,
 }
 
+/// Why `docker image save` did not produce a usable archive.
+#[derive(Debug, thiserror::Error)]
+enum SaveError {
+    /// The containerd store can run a pulled image without having all of its files. It skips the download of a layer
+    /// that it has already unpacked, and of every platform that was not requested.
+    #[error("the engine has only part of the image")]
+    Incomplete,
+    #[error("docker save failed: {0}")]
+    Failed(String),
+    #[error(transparent)]
+    Io(#[from] io::Error),
+}
+
 fn docker(words: &[&str]) -> Command {
     let mut command = Command::new("docker");
     command.args(words).stdin(Stdio::null());
@@ -128,6 +141,17 @@ pub(crate) fn run_build(mut command: Command, platform: Option<&str>) -> Result<
 /// # Errors
 /// Fails if the name is malformed or the engine cannot export the image.
 pub fn export(reference: &str, platforms: &[&str]) -> Result<Option<Exported>, Failure> {
+    export_image(reference, platforms, false)
+}
+
+/// Like [`export`], but also returns `None` if the engine has only part of the image. Such an image was pulled, so a
+/// host can pull it too.
+#[doc(hidden)]
+pub fn export_if_complete(reference: &str, platforms: &[&str]) -> Result<Option<Exported>, Failure> {
+    export_image(reference, platforms, true)
+}
+
+fn export_image(reference: &str, platforms: &[&str], skips_incomplete: bool) -> Result<Option<Exported>, Failure> {
     let name = engine_name(reference).map_err(|error| Failure::usage(error.message))?;
     let about: Value = match run_docker(&["image", "inspect", &name]) {
         Ok(message) => serde_json::from_str(&message).unwrap_or_default(),
@@ -139,23 +163,24 @@ pub fn export(reference: &str, platforms: &[&str]) -> Result<Option<Exported>, F
         Err(reason) => return Err(failed(&format!("could not inspect {name} on this machine: {reason}"))),
     };
     let id = text(&about[0]["Id"]);
-    let (mut archive, mut platform) = save(&[id]).map_err(|error| {
-        let hint = if error.kind() == io::ErrorKind::StorageFull {
-            format!("Free some space in {}, or set TMPDIR to another directory", spool_directory().display())
-        } else {
-            format!("Check that `docker save {name}` works. If it fails, pull or build the image again")
-        };
-        let reason = if error.kind() == io::ErrorKind::StorageFull { error.kind().into() } else { error };
-        failed(&format!("could not export {name} on this machine: {reason}")).hint(hint)
-    })?;
-    // If the image is for another platform, try to export the requested one. Only the containerd store keeps multiple
-    // platforms under one name and supports this option.
-    if let Some(requested) = platforms.first()
-        && !platforms.contains(&platform.as_str())
-        && let Ok(other) = save(&[&format!("--platform={requested}"), id])
-    {
-        (archive, platform) = other;
-    }
+    let saved = save_for(platforms, |option| {
+        let mut command = docker(&["image", "save"]);
+        command.args(option).arg(id);
+        save(command)
+    });
+    let (archive, platform) = match saved {
+        Ok(saved) => saved,
+        Err(SaveError::Incomplete) if skips_incomplete => return Ok(None),
+        Err(SaveError::Io(error)) if error.kind() == io::ErrorKind::StorageFull => {
+            let hint =
+                format!("Free some space in {}, or set TMPDIR to another directory", spool_directory().display());
+            return Err(failed(&format!("could not export {name} on this machine: {}", error.kind())).hint(hint));
+        }
+        Err(error) => {
+            let hint = format!("Check that `docker save {name}` works. If it fails, pull or build the image again");
+            return Err(failed(&format!("could not export {name} on this machine: {error}")).hint(hint));
+        }
+    };
     let digests = items(&about[0]["RepoDigests"]).iter().map(text).filter_map(Reference::parse).collect();
     let known = LocalImage { id: id.to_owned(), digests, ..LocalImage::default() };
     let upstream =
@@ -166,22 +191,49 @@ pub fn export(reference: &str, platforms: &[&str]) -> Result<Option<Exported>, F
     Ok(Some(Exported { image, is_from_registry: upstream.is_some(), archive: Arc::new(archive) }))
 }
 
-/// Runs `docker image save`, and returns the archive and the image's platform.
-fn save(words: &[&str]) -> io::Result<(Archive, String)> {
+/// Saves the engine's default variant of an image. If that variant is incomplete or does not suit the hosts, tries the
+/// hosts' platform. `save` receives the `--platform` option, which only the containerd store supports.
+fn save_for<T>(
+    platforms: &[&str],
+    save: impl Fn(Option<String>) -> Result<(T, String), SaveError>,
+) -> Result<(T, String), SaveError> {
+    let default = save(None);
+    let needs_other = match &default {
+        Ok((_, platform)) => !platforms.contains(&platform.as_str()),
+        Err(error) => matches!(error, SaveError::Incomplete),
+    };
+    // An engine that has not responded yet has no platform.
+    let Some(requested) = platforms.iter().find(|platform| needs_other && !platform.is_empty()) else { return default };
+    save(Some(format!("--platform={requested}"))).or(default)
+}
+
+/// Runs a `docker image save` command, and returns the archive and the image's platform.
+fn save(mut command: Command) -> Result<(Archive, String), SaveError> {
     let spool = spool()?;
-    let mut child = docker(&["image", "save"]).args(words).stdout(Stdio::piped()).stderr(Stdio::null()).spawn()?;
-    let tar = child.stdout.take().map(|tar| BufReader::with_capacity(CHUNK_BYTES, tar));
-    let read = tar.map(|tar| Archive::read(tar, Some(spool))).transpose();
-    // Ignore the exit status. The export may fail merely because the reader leaves the trailing padding unread, and the
-    // digests verify the content anyway.
-    child.wait()?;
-    let archive = read?.flatten().ok_or_else(|| io::Error::other("the engine exported an incomplete image"))?;
+    let mut child = command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn()?;
+    let read = child.stdout.take().map(|tar| -> io::Result<Option<Archive>> {
+        let mut tar = BufReader::with_capacity(CHUNK_BYTES, tar);
+        let archive = Archive::read(&mut tar, Some(spool))?;
+        // Read the trailing padding, or the command could fail on a closed pipe.
+        io::copy(&mut tar, &mut io::sink())?;
+        Ok(archive)
+    });
+    let output = child.wait_with_output()?;
+    let Some(archive) = read.transpose()?.flatten() else {
+        let reason = String::from_utf8_lossy(&output.stderr);
+        // Depending on which file is missing, the engine either reports it or leaves it out of the archive.
+        if output.status.success() || reason.contains("content digest") && reason.contains("not found") {
+            return Err(SaveError::Incomplete);
+        }
+        let reason = if reason.trim().is_empty() { output.status.to_string() } else { reason.trim().to_owned() };
+        return Err(SaveError::Failed(cleaned(&reason, REASON_CHARS_MAX)));
+    };
     let blob = archive.manifest.config;
     let mut config = Vec::new();
     for position in (0..blob.size).step_by(CHUNK_BYTES) {
         config.extend(archive.chunk(blob.digest, position)?);
     }
-    let config: Value = serde_json::from_slice(&config)?;
+    let config: Value = serde_json::from_slice(&config).map_err(io::Error::from)?;
     Ok((archive, format!("{}/{}", text(&config["os"]), text(&config["architecture"]))))
 }
 
@@ -213,7 +265,10 @@ impl Exported {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
+    use super::{
+        super::archive::tests::{config, saved},
+        *,
+    };
 
     #[test]
     fn build_receives_the_hosts_platform() {
@@ -226,5 +281,54 @@ mod tests {
         let expected = chosen.as_deref().unwrap_or("linux/arm64");
         build(&format!("test \"$DOCKER_DEFAULT_PLATFORM\" = {expected}")).unwrap();
         assert_eq!(build("false").unwrap_err().hint.unwrap().contains("QEMU"), chosen.is_none());
+    }
+
+    #[test]
+    fn saves_the_hosts_platform_if_the_default_variant_is_missing_or_unsuitable() {
+        const OWN: &str = "linux/arm64";
+        const OTHER: &str = "linux/amd64";
+        for (stored, hosts, expected) in [
+            (&[OWN, OTHER][..], &[OWN][..], Some(OWN)),
+            (&[OWN, OTHER], &[OTHER], Some(OTHER)),
+            (&[OWN], &[OTHER], Some(OWN)),
+            (&[OTHER], &[OTHER], Some(OTHER)),
+            (&[OTHER], &["", OTHER], Some(OTHER)),
+            (&[OTHER], &[OWN], None),
+        ] {
+            let result = save_for(hosts, |option| match option {
+                None if stored.contains(&OWN) => Ok(((), OWN.to_owned())),
+                None => Err(SaveError::Incomplete),
+                Some(option) => {
+                    let found = stored.iter().find(|platform| option == format!("--platform={platform}"));
+                    let missing = || SaveError::Failed("no suitable export target found".to_owned());
+                    found.map(|platform| ((), (*platform).to_owned())).ok_or_else(missing)
+                }
+            });
+            match result {
+                Ok(((), platform)) => assert_eq!(Some(platform.as_str()), expected, "{stored:?} {hosts:?}"),
+                Err(error) => assert!(expected.is_none() && matches!(error, SaveError::Incomplete), "{error}"),
+            }
+        }
+    }
+
+    #[test]
+    fn distinguishes_an_incomplete_image_from_a_failed_export() {
+        let directory = tempfile::tempdir().unwrap();
+        fs::write(directory.path().join("complete"), saved(&config(&[b"layer"]), &[b"layer"])).unwrap();
+        fs::write(directory.path().join("partial"), saved(&config(&[b"layer"]), &[])).unwrap();
+        let incomplete = SaveError::Incomplete.to_string();
+        for (script, expected) in [
+            ("cat complete", None),
+            ("cat partial", Some(incomplete.as_str())),
+            (
+                "echo 'unable to create manifests file: NotFound: content digest sha256:1: not found' >&2; exit 1",
+                Some(incomplete.as_str()),
+            ),
+            ("cat partial; echo 'unexpected EOF' >&2; exit 1", Some("docker save failed: unexpected EOF")),
+        ] {
+            let mut command = Command::new("sh");
+            command.args(["-c", script]).current_dir(directory.path());
+            assert_eq!(save(command).err().map(|error| error.to_string()).as_deref(), expected, "{script}");
+        }
     }
 }
