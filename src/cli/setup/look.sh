@@ -25,7 +25,9 @@ for loader; do [ -e "$loader" ] || fact lacks-loader "$loader"; done
 [ -d /run/systemd/system ] && fact systemd
 [ -r /etc/os-release ] && (. /etc/os-release; fact distribution "$ID"; fact release "$VERSION_ID")
 has apt-get && fact apt
-for file in /etc/ssl/certs/ca-certificates.crt /etc/pki/tls/certs/ca-bundle.crt /etc/ssl/ca-bundle.pem; do
+# Fedora 44 and later have only the last of these files.
+for file in /etc/ssl/certs/ca-certificates.crt /etc/pki/tls/certs/ca-bundle.crt /etc/ssl/ca-bundle.pem \
+    /etc/pki/ca-trust/extracted/pem/tls-ca-bundle.pem; do
     [ -s $file ] && fact authorities
 done
 for address in $(hostname -I 2>/dev/null ||

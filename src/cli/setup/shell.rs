@@ -173,3 +173,27 @@ pub(super) fn finish(target: &Target, mut child: Child, input: &[u8]) -> Result<
     })?;
     target.lost(output.status, &output.stderr).map_or(Ok(output), Err)
 }
+
+#[cfg(test)]
+mod tests {
+    use std::{fs, process};
+
+    #[test]
+    fn inspection_finds_the_ca_bundle_of_each_distribution() {
+        let (_, rest) = include_str!("look.sh").split_once("\nfor file in /etc/ssl/").unwrap();
+        let (body, _) = rest.split_once("\ndone\n").unwrap();
+        let script = format!("fact() {{ echo $1; }}; for file in /etc/ssl/{body}\ndone").replace(" /etc/", " etc/");
+        for (bundle, expected) in [
+            ("etc/ssl/certs/ca-certificates.crt", "authorities\n"),
+            ("etc/pki/ca-trust/extracted/pem/tls-ca-bundle.pem", "authorities\n"),
+            ("etc/ssl/openssl.cnf", ""),
+        ] {
+            let root = tempfile::tempdir().unwrap();
+            let file = root.path().join(bundle);
+            fs::create_dir_all(file.parent().unwrap()).unwrap();
+            fs::write(file, "certificates").unwrap();
+            let output = process::Command::new("sh").args(["-c", &script]).current_dir(root.path()).output().unwrap();
+            assert_eq!(String::from_utf8_lossy(&output.stdout), expected, "{bundle}");
+        }
+    }
+}
