@@ -42,9 +42,17 @@ pub(super) struct Connection {
     pub(super) user: String,
 }
 
+/// Builds the command that prints ssh's configuration. With `BatchMode`, Debian's ssh defaults to a keepalive interval
+/// of five minutes, which would look like the user's own setting.
+fn query() -> Command {
+    let mut command = Command::new("ssh");
+    command.args(["-G", "-oBatchMode=no"]).stdin(Stdio::null());
+    command
+}
+
 /// Returns ssh's effective configuration for the target, with one setting per line.
 pub(super) fn settings(target: &Target) -> Result<String, Failure> {
-    let output = Command::new("ssh").arg("-G").args(target.destination()).stdin(Stdio::null()).output();
+    let output = query().args(target.destination()).output();
     let output = output.map_err(|error| target.not_started(&error))?;
     if !output.status.success() {
         let why = last_words(&output.stderr);
@@ -112,4 +120,21 @@ fn directory() -> Result<PathBuf, Failure> {
             .hint("Set XDG_RUNTIME_DIR to a directory that you own")
         },
     )
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_an_explicit_keepalive_interval_counts_as_the_users_setting() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        for (config, expected) in [("BatchMode yes\n", None), ("BatchMode yes\nServerAliveInterval 300\n", Some("300"))]
+        {
+            fs::write(file.path(), config).unwrap();
+            let output = query().arg("-F").arg(file.path()).arg("ams-1").output().unwrap();
+            assert!(output.status.success(), "{output:?}");
+            assert_eq!(setting(&String::from_utf8_lossy(&output.stdout), "serveraliveinterval"), expected, "{config}");
+        }
+    }
 }
