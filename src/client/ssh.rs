@@ -26,6 +26,13 @@ const SSH_FAILED: i32 = 255;
 /// The message that ssh prints when a host's key does not match the known key.
 const KEY_CHANGED: &str = "REMOTE HOST IDENTIFICATION HAS CHANGED";
 
+/// The first words of each line of the warning that OpenSSH 10.1 and later print for every login to an older server.
+const KEY_EXCHANGE_WARNING: [&str; 3] = [
+    "** WARNING: connection is not using a post-quantum",
+    "** This session may be vulnerable",
+    "** The server may need to be upgraded",
+];
+
 /// The timeout for a short command, including the login. ssh may prompt for a passphrase, and sshd does not wait longer
 /// than this either.
 const CONFIG_QUERY_TIMEOUT: Duration = Duration::from_mins(2);
@@ -304,8 +311,9 @@ fn may_have_reached_host(host: &str, error_output: &str) -> bool {
 /// The last lines of a program's stderr, which usually contain the reason, formatted for use inside a message.
 pub fn last_words(stderr: &[u8]) -> String {
     let text = String::from_utf8_lossy(stderr);
-    let lines: Vec<&str> =
-        text.lines().map(|line| line.trim().trim_end_matches('.')).filter(|line| !line.is_empty()).collect();
+    let is_relevant =
+        |line: &&str| !line.is_empty() && !KEY_EXCHANGE_WARNING.iter().any(|start| line.starts_with(start));
+    let lines: Vec<&str> = text.lines().map(|line| line.trim().trim_end_matches('.')).filter(is_relevant).collect();
     match &lines[lines.len().saturating_sub(2)..] {
         [] => "no error message".to_owned(),
         last => printable(&last.join("; ")).into_owned(),
@@ -340,6 +348,15 @@ mod tests {
         ] {
             assert_eq!(login_message(stdout.as_bytes(), stderr.as_bytes()), expected);
         }
+    }
+
+    #[test]
+    fn key_exchange_warning_is_not_reported_as_the_cause() {
+        let stderr = "** WARNING: connection is not using a post-quantum key exchange algorithm.\r\n\
+                      ** This session may be vulnerable to \"store now, decrypt later\" attacks.\r\n\
+                      ** The server may need to be upgraded. See https://openssh.com/pq.html\r\n\
+                      root@fra-1: Permission denied (publickey).\r\n";
+        assert_eq!(last_words(stderr.as_bytes()), "root@fra-1: Permission denied (publickey)");
     }
 
     #[test]
