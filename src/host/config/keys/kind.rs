@@ -225,7 +225,8 @@ impl Kind {
                 let schemes: Vec<String> = schemes.iter().map(|scheme| format!("{scheme}://")).collect();
                 let schemes = or(&schemes.iter().map(String::as_str).collect::<Vec<_>>());
                 format!(
-                    "must begin with {schemes} and a valid host; in a password, write / as %2F, ? as %3F and # as %23"
+                    "must begin with {schemes} and a valid host; in a password, write / as %2F, ? as %3F, # as %23 \
+                     and a space as %20"
                 )
             }
             Self::MailAddresses => {
@@ -295,4 +296,17 @@ pub(super) fn is_url(text: &str, schemes: &[&str]) -> bool {
 pub(super) fn is_mail_address(text: &str) -> bool {
     let is_part = |part: &str| !part.is_empty() && !part.contains(|ch: char| ch.is_whitespace() || ch == '@');
     text.split_once('@').is_some_and(|(who, host)| is_part(who) && is_part(host))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Google displays its app passwords in groups that are separated by spaces.
+    #[test]
+    fn url_error_explains_how_to_write_a_space() {
+        let kind = Kind::Url(&["smtps"]);
+        assert!(kind.check_text("smtps://kim:abcd efgh@example.org").unwrap_err().contains("a space as %20"));
+        assert!(kind.check_text("smtps://kim:abcd%20efgh@example.org").is_ok());
+    }
 }
