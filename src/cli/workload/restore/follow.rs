@@ -17,7 +17,10 @@ use postroad_client::plan::{
     rollout::Progress,
     wait::Waited,
 };
-use postroad_cluster::{id::Name, printable::printable};
+use postroad_cluster::{
+    id::Name,
+    printable::{printable, some},
+};
 use postroad_host::output::progress::ProgressOutput;
 use serde_json::json;
 
@@ -116,17 +119,28 @@ fn build_result(context: &Context, followed: Followed, before: &WorkloadStatus) 
         Output { human: text::state(&view.workload), ..view.answer.clone() }
     };
     let mut trial_outcome = None;
+    let mut still_failing = Vec::new();
     if outcome == Outcome::Done && ended.was_writing && status.is_wanted() && output.exit.is_none() {
-        let watched = watch_replica(context, &view.workload, output.clone())?;
+        let watched = watch_replica(context, &view.workload, output.clone(), before)?;
         if watched.was_interrupted {
             gap = None;
         }
-        if watched.outcome != Outcome::Done {
+        if watched.outcome == Outcome::Done {
+            still_failing = watched.still_failing;
+        } else {
             trial_outcome = Some(watched.outcome);
             output = describe_failed_trial(context, before, watched)?;
         }
     }
-    let is_working = output.exit.is_none();
+    // An application without data of its own may still be failing because of its database.
+    let is_working = output.exit.is_none() && still_failing.is_empty();
+    if !still_failing.is_empty() {
+        output.warnings.push(format!(
+            "these services were already failing before the restore, and did not stay healthy after it: {}. Check \
+             their state: postroad workload show {name}",
+            printable(&some(&still_failing))
+        ));
+    }
     let gap = gap.filter(|_| is_working);
     lines.push(output.human.clone());
     lines.extend(gap.map(|gap| format!("Downtime was at most {:.1} s", gap.as_secs_f64())));
@@ -143,11 +157,16 @@ fn build_result(context: &Context, followed: Followed, before: &WorkloadStatus) 
 }
 
 /// Waits for the trial of the replica that `running` shows.
-fn watch_replica(context: &Context, workload: &Workload, running: Output) -> Result<Watched, Failure> {
+fn watch_replica(
+    context: &Context,
+    workload: &Workload,
+    running: Output,
+    before: &WorkloadStatus,
+) -> Result<Watched, Failure> {
     let seconds = trial::period(workload).as_secs();
     let progress = ProgressOutput::new(context.style, context.global.json);
     progress.line(format!("checking that {} stays healthy for {seconds} s", workload.name));
-    trial::watch(&context.client()?, running)
+    trial::watch(&context.client()?, running, before)
 }
 
 /// Reports the workload's state and last output after a trial that it did not pass.
