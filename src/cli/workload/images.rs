@@ -2,14 +2,16 @@
 
 use std::{collections::BTreeSet, path::Path};
 
+use data_encoding::BASE64;
 use postroad_api::{
     Failure,
-    types::{Description, EngineHost, Workload},
+    types::{Definition, Description, EngineHost, Workload},
 };
 use postroad_client::{
     Client,
     options::workload::{Flags, containers::pinned},
     plan::{
+        data,
         draft::Draft,
         images::{Progress, Supply},
         jobs,
@@ -23,7 +25,7 @@ use postroad_cluster::{
 use postroad_host::output::{progress::ProgressOutput, shell::quoted_path};
 use postroad_services::workload::docker::{
     compose::Tool,
-    definition::{service_with_port, without_start_first},
+    definition::{service_with_port, without_ports, without_start_first},
     images::local,
 };
 
@@ -71,8 +73,8 @@ pub(super) fn resolve(
         }
         mounts::store_configs(context, &mut description, draft, before, None)?;
         draft.define(&description, flags, service_with_port)?;
-        if before.is_some() {
-            check_unset_variables(context, draft, flags)?;
+        if let Some(before) = before {
+            check_unset_variables(context, draft, flags, before)?;
         }
         if flags.has("build") && !built.is_empty() {
             let platform = push::build_platform(&client, draft, flags, before)?;
@@ -157,9 +159,26 @@ pub(super) fn resolve(
 }
 
 /// Fails if the draft's definition would overwrite settings of the existing workload because variables are not set.
-pub(super) fn check_unset_variables(context: &Context, draft: &Draft, flags: &Flags) -> Result<(), Failure> {
-    let Some(definition) = draft.definition_base64.clone() else { return Ok(()) };
-    let differences = update::compare(&context.client()?, &draft.name, definition)?.differences;
+pub(super) fn check_unset_variables(
+    context: &Context,
+    draft: &Draft,
+    flags: &Flags,
+    before: &Workload,
+) -> Result<(), Failure> {
+    let Some(definition) = draft.described.as_ref().and_then(|described| described.definition.as_ref()) else {
+        return Ok(());
+    };
+    let client = context.client()?;
+    let compare = |definition: &Definition| update::compare(&client, &draft.name, BASE64.encode(&definition.0));
+    let mut differences = compare(definition)?.differences;
+    // The stored definition does not have the ports that the ingress uses, but the draft still has them.
+    if differences.iter().any(|difference| difference.key == "ports")
+        && let Some(node) = data::owner(before)
+        && let Some((without, _)) = without_ports(definition, &mounts::ports::ingress_listeners(&client, node)?)
+    {
+        let remaining = compare(&without)?.differences;
+        differences.retain(|found| remaining.iter().any(|left| left.service == found.service && left.key == found.key));
+    }
     let tool = Tool::new(context.load_config()?.config.workload.compose);
     context.block_on(tool.check_unset_variables(&flags.compose(), &differences))
 }

@@ -105,6 +105,17 @@ fn deploy_without_env_file_does_not_blank_variables() {
 }
 
 #[test]
+fn unset_variable_does_not_block_an_update_because_of_the_ingress_port() {
+    let Some(env) = new_env() else { return };
+    // Compose rejects a placeholder in `SHOP_STAGE`, so any change to the ports might depend on that variable.
+    write(&env, "web.env", "MODE=live\n");
+    let files = |port: u16| project(&env, &format!("ports: ['80:80', '{port}:22'], env_file: ['web.env$SHOP_STAGE']"));
+    workload(&env, &format!("add shop {} --on ams-1 {SERVED}", files(2222))).done();
+    assert_eq!(workload(&env, &format!("set shop {}", files(2222))).done()["status"]["revision"], 1);
+    workload(&env, &format!("set shop {} --yes", files(2223))).failed(3, "COMPOSE_INVALID");
+}
+
+#[test]
 fn the_error_for_env_file_names_the_variable_that_works() {
     let Some(env) = new_env() else { return };
     let variables = write(&env, ".env.production", "STAGE=production\n");

@@ -163,7 +163,7 @@ fn draft_with_pinned_images(
         if !old.images.keys().eq(description.images.keys()) || !pairs.all(|(old, new)| is_meant(old, &new.reference)) {
             return Ok(None);
         }
-        images::check_unset_variables(context, &draft, &flags)?;
+        images::check_unset_variables(context, &draft, &flags, before)?;
         let definition_base64 = draft.definition_base64.clone().unwrap_or_default();
         let request = endpoint::WORKLOAD_COMPARE.with(&before.name, &WorkloadDefinition { definition_base64 });
         if client.send(request)?.data["is_same"] == true {

@@ -17,6 +17,12 @@ use postroad_cluster::{
 };
 use postroad_services::workload::docker::definition::{outline, without_ports};
 
+/// Returns the addresses that a node's ingress listens on.
+pub(in crate::cli::workload) fn ingress_listeners(client: &Client, node: &str) -> Result<Vec<SocketAddr>, Failure> {
+    let host = hosts::with_ingresses(client)?.hosts.into_iter().find(|host| host.node == node);
+    Ok(host.and_then(|host| host.ingress).unwrap_or_default().listeners)
+}
+
 /// Removes the ports that the node's ingress uses from a definition, and returns a warning. An existing workload that
 /// has published no ports continues to publish none, because its other ports may not be meant to be exposed.
 pub(super) fn leave_out_ingress(
@@ -26,9 +32,9 @@ pub(super) fn leave_out_ingress(
     spec: &mut ContainerSpec,
     before: Option<&ContainerSpec>,
 ) -> Result<Option<String>, Failure> {
-    let host = hosts::with_ingresses(client)?.hosts.into_iter().find(|host| host.node == node);
-    let taken = host.and_then(|host| host.ingress).unwrap_or_default().listeners;
-    let Some((without, left_out)) = without_ports(definition, &taken) else { return Ok(None) };
+    let Some((without, left_out)) = without_ports(definition, &ingress_listeners(client, node)?) else {
+        return Ok(None);
+    };
     let numbers = list_numbers(&left_out);
     if before.is_some_and(|before| !before.host_uses.contains(&HostUse::Ports)) {
         spec.host_uses.remove(&HostUse::Ports);
