@@ -66,6 +66,17 @@ fn merged_fingerprint(local: &Path, copy: &Filling) -> Option<String> {
     archive::fingerprint_files(&files)
 }
 
+/// Finds a path that is a file on one side and a directory on the other. A refill that deletes nothing cannot deploy
+/// it.
+fn find_type_change<'a>(local: &Path, copy: &'a Filling) -> Option<&'a Path> {
+    copy.files.keys().map(Path::new).find_map(|file| {
+        if local.join(file).is_dir() {
+            return Some(file);
+        }
+        file.ancestors().skip(1).find(|directory| local.join(directory).is_file())
+    })
+}
+
 pub(super) fn task(workload: &Name, refill: &Refill) -> StorageTask {
     let Refill { source, base64, is_forced } = refill.clone();
     StorageTask::Refill { workload: workload.clone(), path: source, base64, is_forced }
@@ -116,7 +127,7 @@ impl KeptSources<'_> {
             if let Some(copy) = &copy
                 && let Some((refill, fingerprint)) = self.choose(local, source, copy, difference.as_deref())
             {
-                return Ok(self.plan_refill(settled, local, copy, refill, fingerprint));
+                return self.plan_refill(settled, local, copy, refill, fingerprint);
             }
             // Do not suggest declaring the mount as `config`, which would hide live data behind a read-only copy.
             if let Some(difference) = difference {
@@ -138,22 +149,25 @@ impl KeptSources<'_> {
         copy: &Filling,
         refill: Refill,
         fingerprint: String,
-    ) -> Option<String> {
+    ) -> Result<Option<String>, Failure> {
         let source = &refill.source;
         if let Some(removal) = self.find_removal(local, source, copy)
             && !self.may_remove(&removal)
         {
+            if let Some(name) = find_type_change(local, copy) {
+                return Err(self.reject_type_change(&local.join(name)));
+            }
             settled.warnings.push(format!(
                 "{removal}. This update keeps them on the node. If they are no longer needed, run this command in a \
                  terminal, without --yes, to delete them"
             ));
             let merged = merged_fingerprint(local, copy);
             if merged.is_none() || merged == copy.present {
-                return copy.updated.clone();
+                return Ok(copy.updated.clone());
             }
             // A forced refill deletes nothing.
             settled.refills.push(Refill { is_forced: true, ..refill });
-            return merged;
+            return Ok(merged);
         }
         if has_unlisted_files(copy) {
             settled.warnings.push(format!(
@@ -164,7 +178,17 @@ impl KeptSources<'_> {
             ));
         }
         settled.refills.push(refill);
-        Some(fingerprint)
+        Ok(Some(fingerprint))
+    }
+
+    fn reject_type_change(&self, local: &Path) -> Failure {
+        let (new, old) = if local.is_dir() { ("directory", "file") } else { ("file", "directory") };
+        let message = format!("{} is a {new}, but its copy on {} is a {old}", local.display(), self.node);
+        Failure::refused("WORKLOAD_INVALID", printable(&message)).hint(format!(
+            "Give the {new} a different name. Or, to delete the {old} on the node, run this in a terminal without \
+             --yes, and confirm: postroad workload set {} --compose FILE",
+            self.workload
+        ))
     }
 
     /// Returns `None` if the node does not manage the source, such as an adopted project's directory.
@@ -266,6 +290,23 @@ mod tests {
             };
             assert_eq!(decide(local, false, &copy), expected, "{local} {copy:?}");
             assert_eq!(decide(local, true, &copy), Decision::Keep, "a directory never replaces a file");
+        }
+    }
+
+    #[test]
+    fn detects_a_file_that_became_a_directory_and_the_reverse() {
+        let local = tempfile::TempDir::new().unwrap();
+        std::fs::create_dir(local.path().join("sites")).unwrap();
+        std::fs::write(local.path().join("sites/main"), "").unwrap();
+        for (on_node, expected) in [
+            ("sites", Some("sites")),
+            ("sites/main/on/a", Some("sites/main")),
+            ("sites/main", None),
+            ("sites/key", None),
+            ("keys/key", None),
+        ] {
+            let copy = Filling { files: [(on_node.to_owned(), String::new())].into(), ..Filling::default() };
+            assert_eq!(find_type_change(local.path(), &copy), expected.map(Path::new), "{on_node}");
         }
     }
 

@@ -126,6 +126,10 @@ pub(super) fn deploy(lasting: &PersistentDirectory, path: &Path, packed: &[u8], 
         };
         if let Some(existing) = existing {
             keep_version(lasting, path, current, &existing)?;
+            // Saving the first version under its fingerprint too records that it has only deployed files.
+            if let Some(placed) = copy.placed.as_deref().filter(|_| current == FIRST && copy.is_untouched()) {
+                keep_version(lasting, path, placed, &existing)?;
+            }
         }
         keep_version(lasting, path, &fingerprint, &archive::for_node(new, Vec::new())?)?;
         apply(lasting, path, new, &changes, &fingerprint, Some(&fingerprint))
@@ -144,7 +148,8 @@ pub(crate) fn follow(lasting: &PersistentDirectory, path: &Path, desired: Option
     }
     let not_saved = || io::Error::other(format!("this host has not saved the earlier files of {}", path.display()));
     let packed = read_version(lasting, path, desired.unwrap_or(FIRST))?.ok_or_else(not_saved)?;
-    let current = if copy.is_untouched() {
+    let is_untouched = copy.is_untouched();
+    let current = if is_untouched {
         copy.files
     } else {
         saved_files(lasting, path, copy.updated.as_deref().unwrap_or(FIRST))?.ok_or_else(not_saved)?
@@ -153,6 +158,11 @@ pub(crate) fn follow(lasting: &PersistentDirectory, path: &Path, desired: Option
     let may_remove = archive::fingerprint_files(&current) == copy.placed;
     with_unpacked(lasting, path, &packed, |new| {
         let target = archive::small_files(new).ok_or_else(too_large)?;
+        // Release 0.4.0 saved all files of a modified copy. Adding one of them to live data could, for example, put an
+        // old write-ahead log next to a newer database. Only deployed files are saved under their own fingerprint.
+        let was_deployed = |fingerprint: &String| versions(lasting, path).join(fingerprint).exists();
+        let fingerprint = archive::fingerprint_files(&target).filter(|found| is_untouched || was_deployed(found));
+        let may_add = fingerprint.is_some();
         let mut changes = Changes::default();
         let mut modified = Vec::new();
         let names: BTreeSet<&String> = current.keys().chain(target.keys()).collect_set();
@@ -164,7 +174,7 @@ pub(crate) fn follow(lasting: &PersistentDirectory, path: &Path, desired: Option
             let file = below(path, Path::new(name));
             let is_unmodified = match current.get(name) {
                 Some(digest) => present.as_ref() == Some(digest),
-                None => fs::symlink_metadata(&file).is_err(),
+                None => is_untouched || may_add && fs::symlink_metadata(&file).is_err(),
             };
             if !is_unmodified {
                 modified.push(file.display().to_string());
@@ -174,12 +184,12 @@ pub(crate) fn follow(lasting: &PersistentDirectory, path: &Path, desired: Option
                 changes.removed.push(name);
             }
         }
-        let placed = desired.map(str::to_owned).or_else(|| archive::fingerprint_files(&target)).unwrap_or_default();
+        let placed = desired.map(str::to_owned).or(fingerprint).unwrap_or_default();
         apply(lasting, path, new, &changes, &placed, desired)?;
         if modified.is_empty() {
             return Ok(());
         }
-        Err(io::Error::other(format!("kept the files that were modified on this host: {}", some(&modified))))
+        Err(io::Error::other(format!("skipped files that may have been modified on this host: {}", some(&modified))))
     })
 }
 
@@ -293,10 +303,19 @@ fn apply(
     updated: Option<&str>,
 ) -> io::Result<()> {
     let root = open(lasting, path, OFlags::RDONLY)?;
-    for name in &changes.removed {
-        let outdated = below(path, Path::new(name));
+    let remove = |name: &Path, flags| -> io::Result<()> {
+        let outdated = below(path, name);
         let (above, name) = lasting.parent(&outdated, false)?;
-        unlinkat(&above, name, AtFlags::empty())?;
+        Ok(unlinkat(&above, name, flags)?)
+    };
+    for name in &changes.removed {
+        remove(Path::new(name), AtFlags::empty())?;
+        // A file may replace a directory. Removing the directory fails until its last file is gone.
+        for directory in Path::new(name).ancestors().skip(1) {
+            if changes.written.iter().any(|written| directory.starts_with(written)) {
+                let _ = remove(directory, AtFlags::REMOVEDIR);
+            }
+        }
     }
     for name in &changes.written {
         write_file(lasting, &below(new, Path::new(name)), &below(path, Path::new(name)))?;
@@ -330,157 +349,4 @@ fn write_file(lasting: &PersistentDirectory, from: &Path, to: &Path) -> io::Resu
 }
 
 #[cfg(test)]
-mod tests {
-    use std::os::unix::fs::symlink;
-
-    use tempfile::TempDir;
-
-    use super::*;
-
-    #[test]
-    fn overwrites_only_unmodified_copy_without_force_and_never_follows_symlinks() {
-        let directory = TempDir::new().unwrap();
-        let lasting = PersistentDirectory { all: directory.path().join("mounts"), workload: "shop".parse().unwrap() };
-        let local = directory.path().join("conf");
-        let copy = lasting.directory().join("project/conf");
-        let pack = || archive::for_node(&local, Vec::new()).unwrap();
-        let read = |name: &str| fs::read_to_string(copy.join(name)).unwrap_or_default();
-        fs::create_dir_all(local.join("sites")).unwrap();
-        fs::write(local.join("main"), "a long first version").unwrap();
-        fs::write(local.join("old"), "old").unwrap();
-        lasting.upload(0, &pack()).unwrap();
-        lasting.place(&copy, true).unwrap();
-        assert_eq!(inspect(&lasting, &local), None, "the path is outside the workload's directory");
-        let has_attributes = setxattr(&local, PLACED, b"", XattrFlags::empty()).is_ok();
-        assert_eq!(inspect(&lasting, &copy).unwrap().is_untouched(), has_attributes);
-
-        fs::write(local.join("main"), "second").unwrap();
-        fs::write(local.join("sites/new"), "new").unwrap();
-        fs::remove_file(local.join("old")).unwrap();
-        if has_attributes {
-            deploy(&lasting, &copy, &pack(), false).unwrap();
-            assert_eq!(["main", "sites/new", "old"].map(read), ["second", "new", ""]);
-            let second = archive::fingerprint(&local);
-            assert_eq!(inspect(&lasting, &copy).unwrap().updated, second);
-            assert!(follow(&lasting, &copy, Some("0123")).is_err(), "this host has not saved that version");
-            for (desired, expected) in
-                [(None, ["a long first version", "", "old"]), (second.as_deref(), ["second", "new", ""])]
-            {
-                follow(&lasting, &copy, desired).unwrap();
-                assert_eq!(["main", "sites/new", "old"].map(read), expected, "{desired:?}");
-            }
-        }
-
-        fs::write(copy.join("own"), "own").unwrap();
-        follow(&lasting, &copy, None).unwrap();
-        assert_eq!(read("own"), "own", "a rollback keeps what a program has written");
-        fs::write(local.join("main"), "third").unwrap();
-        assert!(deploy(&lasting, &copy, &pack(), false).is_err());
-        deploy(&lasting, &copy, &pack(), true).unwrap();
-        assert_eq!(["main", "own"].map(read), ["third", "own"]);
-
-        fs::remove_file(copy.join("main")).unwrap();
-        symlink(copy.join("own"), copy.join("main")).unwrap();
-        assert!(deploy(&lasting, &copy, &pack(), true).is_err());
-        assert_eq!(read("own"), "own");
-    }
-
-    /// A local directory and the host's copy of it.
-    struct Fixture {
-        lasting: PersistentDirectory,
-        local: PathBuf,
-        copy: PathBuf,
-        _directory: TempDir,
-    }
-
-    impl Fixture {
-        /// Returns `None` if the file system has no extended attributes.
-        fn new(files: &[(&str, &str)]) -> Option<Self> {
-            let directory = TempDir::new().unwrap();
-            setxattr(directory.path(), PLACED, b"", XattrFlags::empty()).ok()?;
-            let all = directory.path().join("mounts");
-            let lasting = PersistentDirectory { all, workload: "shop".parse().unwrap() };
-            let copy = lasting.directory().join("project/site");
-            let fixture = Self { lasting, local: directory.path().join("site"), copy, _directory: directory };
-            fixture.lasting.upload(0, &fixture.pack(files)).unwrap();
-            fixture.lasting.place(&fixture.copy, true).unwrap();
-            Some(fixture)
-        }
-
-        fn pack(&self, files: &[(&str, &str)]) -> Vec<u8> {
-            let _ = fs::remove_dir_all(&self.local);
-            fs::create_dir(&self.local).unwrap();
-            for (name, content) in files {
-                fs::write(self.local.join(name), content).unwrap();
-            }
-            archive::for_node(&self.local, Vec::new()).unwrap()
-        }
-
-        /// Returns the new version's fingerprint.
-        fn deploy(&self, files: &[(&str, &str)], is_forced: bool) -> String {
-            deploy(&self.lasting, &self.copy, &self.pack(files), is_forced).unwrap();
-            inspect(&self.lasting, &self.copy).unwrap().updated.unwrap()
-        }
-
-        fn follow(&self, desired: Option<&str>) -> io::Result<()> {
-            follow(&self.lasting, &self.copy, desired)
-        }
-
-        fn write(&self, name: &str, content: &str) {
-            fs::write(self.copy.join(name), content).unwrap();
-        }
-
-        fn read(&self, name: &str) -> String {
-            fs::read_to_string(self.copy.join(name)).unwrap_or_default()
-        }
-    }
-
-    #[test]
-    fn rollback_restores_deployed_files_and_keeps_what_a_program_wrote() {
-        let Some(site) = Fixture::new(&[("index", "one"), ("old", "old"), ("state", "seed")]) else { return };
-        let second = site.deploy(&[("index", "two"), ("added", "added"), ("state", "seed")], false);
-        site.write("cache", "cache");
-        site.write("state", "live");
-        let contents = || ["index", "old", "added", "cache", "state"].map(|name| site.read(name));
-        site.follow(None).unwrap();
-        assert_eq!(contents(), ["one", "old", "", "cache", "live"]);
-        site.follow(Some(&second)).unwrap();
-        assert_eq!(contents(), ["two", "", "added", "cache", "live"]);
-
-        site.write("added", "edited");
-        site.write("old", "own");
-        let error = site.follow(None).unwrap_err().to_string();
-        assert!(error.contains("site/added") && error.contains("site/old"), "{error}");
-        assert_eq!(contents(), ["one", "own", "edited", "cache", "live"]);
-    }
-
-    #[test]
-    fn rollback_of_a_forced_update_restores_only_the_overwritten_files() {
-        let Some(site) = Fixture::new(&[("index", "one")]) else { return };
-        site.write("index", "edited");
-        site.write("journal", "journal");
-        site.write("upload", &"a".repeat(2 << 20));
-        let second = site.deploy(&[("index", "two"), ("added", "added")], true);
-        fs::remove_file(site.copy.join("journal")).unwrap();
-        let contents = || ["index", "added", "journal"].map(|name| site.read(name));
-        site.follow(None).unwrap();
-        assert_eq!(contents(), ["edited", "", ""]);
-        site.follow(Some(&second)).unwrap();
-        assert_eq!(contents(), ["two", "added", ""]);
-        assert_eq!(site.read("upload").len(), 2 << 20);
-    }
-
-    #[test]
-    fn forced_update_keeps_files_that_the_archive_does_not_have() {
-        let Some(site) = Fixture::new(&[("index", "one"), ("key", "key")]) else { return };
-        let second = site.deploy(&[("index", "two")], true);
-        let contents = || ["index", "key"].map(|name| site.read(name));
-        assert_eq!(contents(), ["two", "key"]);
-        assert_eq!(archive::fingerprint(&site.copy).as_ref(), Some(&second));
-        assert!(inspect(&site.lasting, &site.copy).unwrap().is_untouched());
-        site.follow(None).unwrap();
-        assert_eq!(contents(), ["one", "key"]);
-        site.follow(Some(&second)).unwrap();
-        assert_eq!(contents(), ["two", "key"]);
-    }
-}
+mod tests;
