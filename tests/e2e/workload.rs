@@ -19,7 +19,7 @@ use postroad_test_support::{
     wait::eventually,
     workloads::{NAMES, SERVER, ask, cluster, cluster_on, join_relays, node_of},
 };
-use rustix::process::Signal;
+use rustix::process::{Signal, kill_process};
 use serde_json::Value;
 
 /// A program that holds a lock while it runs, and records it if another replica already holds the lock.
@@ -403,5 +403,23 @@ fn status_shows_a_local_problem_of_another_node() {
         hosts.until(host, "status", |status| subjects(status) == [subject]);
     }
     drop(taken);
+    eventually("the link listens", || std::net::TcpStream::connect(address).is_ok());
+
+    // Let the cached reports expire, and prolong the next poll by freezing a node. A concurrent command must wait for
+    // that poll. It may only show the outdated problem if the poll has timed out.
+    std::thread::sleep(Duration::from_secs(3));
+    let frozen = hosts.worker(2);
+    kill_process(frozen, Signal::STOP).unwrap();
+    let started = Instant::now();
+    let commands = [(); 3].map(|()| {
+        let mut command = hosts.command(0, &["--json", "status"]);
+        std::thread::spawn(move || (command.output().unwrap(), started.elapsed()))
+    });
+    let results = commands.map(std::thread::JoinHandle::join);
+    kill_process(frozen, Signal::CONT).unwrap();
+    for (output, elapsed) in results.map(Result::unwrap) {
+        let status: Value = serde_json::from_slice(&output.stdout).unwrap();
+        assert!(subjects(&status["data"]).is_empty() || elapsed >= Duration::from_millis(500), "{status}");
+    }
     hosts.until(0, "status", |status| subjects(status).is_empty());
 }

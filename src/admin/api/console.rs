@@ -458,9 +458,9 @@ impl ApiState {
     }
 
     /// Requests stats from every node, unless that was done recently. Only waits for fast responses. Slower responses
-    /// appear on the next refresh.
+    /// appear on the next refresh. Concurrent callers wait for the same poll, which takes less than a second.
     pub(super) async fn poll_all_nodes(&self) {
-        let Ok(mut polled) = self.cache.polled.try_lock() else { return };
+        let mut polled = self.cache.polled.lock().await;
         let now = self.context().now();
         if polled.is_some_and(|at| now.duration_since(at) < FLEET_AGE) {
             return;
