@@ -289,11 +289,11 @@ impl JobRunner {
             progress,
         };
         let record = site.send(&files, &mut stream, sending).await?;
-        stray.extend(stray_links(site.outward_links(), &view.roots, &view.program));
-        // A leader of release 0.4.0 would report volatile data as a symbolic link.
+        // A leader of release 0.4.0 would report a journal or volatile data as a symbolic link.
         if self.workloads.node.snapshot().is_none_or(|snapshot| snapshot.content.level < Level(5)) {
-            stray.retain(|link| !link.is_volatile());
+            stray.clear();
         }
+        stray.extend(stray_links(site.outward_links(), &view.roots, &view.program));
         // Volatile data must not displace a finding that raises an alert.
         stray.stable_sort_by_key(StrayLink::is_volatile);
         stray.truncate(STRAY_LINKS_MAX);
