@@ -160,7 +160,10 @@ fn repeated_deploy_is_only_done_if_the_workload_runs() {
     }
 
     fs::remove_file(program).unwrap();
-    hosts.until(0, "workload show job", |shown| shown["status"]["state"] == "down");
+    // The first restart is immediate, and the workload counts as running during it. Wait until that restart has failed.
+    hosts.until(0, "workload show job", |shown| {
+        shown["status"]["state"] == "down" && shown["status"].to_string().contains("could not run")
+    });
     for deploy in &deploys {
         ended(hosts.cli(0, &format!("{deploy} --timeout 1")), 5, "timed-out");
     }

@@ -171,7 +171,8 @@ fn restore_fails_if_the_program_keeps_exiting_on_the_restored_data() {
     env.change_ledger();
     let panics = "if grep -q backed /srv/data/ledger; then sleep 3; echo PANIC; exit 1; fi";
     env.fleet.program("app", &format!("#!/bin/sh\n{panics}\nexec sleep 1000\n"));
-    hosts.cli(0, "workload set app --prove-after 5").done();
+    // The trial must be much longer than the program's life, even if a busy host reports the exit late.
+    hosts.cli(0, "workload set app --prove-after 12").done();
 
     let restore = hosts.cli(0, "workload restore app --at latest --yes");
     let result = &restore.json["data"];
