@@ -39,12 +39,16 @@ struct Recipient<'a> {
     keys: Vec<&'static Key>,
 }
 
-fn shared_keys(references: &[Configuration], own: &Configuration) -> Vec<&'static Key> {
+fn shared_keys(references: &[Configuration], own: &Configuration, role: Role) -> Vec<&'static Key> {
     let is_shared = |key: &&'static Key| {
         let path = key.path();
         let Some(value) = references.first().and_then(|reference| reference.get(&path)) else { return false };
         let is_address_of_host = value.parse::<SocketAddr>().is_ok_and(|address| !address.ip().is_unspecified());
+        // `alert set` updates only control nodes. A copy on another node would become outdated, and would silently
+        // take effect if that node became a control node.
+        let is_needed = key.section != "alert" || role == Role::Control;
         SECTIONS.contains(&key.section)
+            && is_needed
             && !OWN_KEYS.contains(&path.as_str())
             && !is_address_of_host
             && own.get(&path).is_none()
@@ -59,6 +63,15 @@ pub(super) fn differing_alert_keys(configurations: &[Configuration]) -> Vec<Stri
     paths.filter(|path| configurations.windows(2).any(|pair| pair[0].get(path) != pair[1].get(path))).collect()
 }
 
+/// Returns the `[alert]` keys that a reused host already has, with a value that none of the other hosts use.
+fn outdated_alert_keys(references: &[Configuration], own: &Configuration) -> Vec<String> {
+    let is_outdated = |path: &String| {
+        let values: Vec<String> = references.iter().filter_map(|reference| reference.get(path)).collect();
+        !values.is_empty() && own.get(path).is_some_and(|value| !values.contains(&value))
+    };
+    KEYS.iter().filter(|key| key.section == "alert").map(Key::path).filter(is_outdated).collect()
+}
+
 impl<'a> SharedSettings<'a> {
     pub(super) fn find(plan: &'a Plan, is_recipient: impl Fn(&Host) -> bool) -> Self {
         let mut shared_settings = Self { recipients: Vec::new(), deploy_keys: Vec::new(), warnings: Vec::new() };
@@ -70,7 +83,17 @@ impl<'a> SharedSettings<'a> {
             let has_peers = sources.iter().any(|other| other.role == host.role);
             let peers = sources.iter().filter(|other| other.role == host.role || !has_peers);
             let mut references: Vec<Configuration> = peers.filter_map(|other| parse(other)).collect();
-            let keys = parse(host).map_or_default(|own| shared_keys(&references, &own));
+            let own = parse(host);
+            let keys = own.as_ref().map_or_default(|own| shared_keys(&references, own, host.role));
+            let outdated = own.as_ref().map_or_default(|own| outdated_alert_keys(&references, own));
+            if host.role == Role::Control && !outdated.is_empty() {
+                shared_settings.warnings.push(format!(
+                    "{} kept its own {}, so it sends alerts differently than the other hosts. To configure every \
+                     control node: postroad alert set",
+                    host.name,
+                    some(outdated)
+                ));
+            }
             let differing = differing_alert_keys(&references);
             if host.role == Role::Control && !differing.is_empty() {
                 shared_settings.warnings.push(format!(
@@ -218,7 +241,7 @@ mod tests {
                       [domain]\nzone = \"nl\"\n[health]\ndns_addresses = \"192.0.2.1\"\n[log]\nformat = \"json\"\n";
         let references = [parse(&format!("{common}level = \"debug\"\n")), parse(common)];
         let own = parse("[log]\nformat = \"human\"\n");
-        let keys = shared_keys(&references, &own);
+        let keys = shared_keys(&references, &own, Role::Control);
         assert_eq!(
             keys.iter().map(|key| key.path()).collect::<Vec<_>>(),
             ["alert.webhook", "alert.begins_after_seconds"]
@@ -229,5 +252,28 @@ mod tests {
         assert_eq!(written.get("log.format").as_deref(), Some("human"));
         assert!(differing_alert_keys(&references).is_empty());
         assert_eq!(differing_alert_keys(&[written, parse("alert.begins_after_seconds = 5")]), ["alert.webhook"]);
+    }
+
+    #[test]
+    fn only_control_nodes_inherit_alert_settings() {
+        let references = [Configuration::parse(b"alert.webhook = 'https://a.test'\nlog.format = 'json'").unwrap()];
+        let own = Configuration::parse(b"").unwrap();
+        for (role, has_alerts) in [(Role::Control, true), (Role::Relay, false), (Role::Node, false)] {
+            let keys = shared_keys(&references, &own, role);
+            assert_eq!(keys.iter().any(|key| key.section == "alert"), has_alerts, "{role:?}");
+            assert!(keys.iter().any(|key| key.section == "log"), "{role:?}");
+        }
+    }
+
+    #[test]
+    fn outdated_alert_settings_of_a_reused_host_are_found() {
+        let parse = |text: &str| Configuration::parse(text.as_bytes()).unwrap();
+        let current = "alert.webhook = 'https://new.test'";
+        let previous = "alert.webhook = 'https://old.test'";
+        for (reference, own, expected) in
+            [(current, previous, "alert.webhook"), (current, current, ""), (current, "", ""), ("", previous, "")]
+        {
+            assert_eq!(outdated_alert_keys(&[parse(reference)], &parse(own)).join(" "), expected, "{reference} {own}");
+        }
     }
 }

@@ -70,7 +70,8 @@ fn alerts_are_set_up_with_one_command_and_reach_new_hosts() {
     let added = datacenter.run(LAPTOP, &format!("postroad node add root@lon-1 {UNATTENDED} 2>&1"));
     println!("{added}");
     assert!(!added.contains("hush"));
-    assert!(file_of("lon-1").contains("/hush/hook") && !file_of("lon-1").contains("begins_after_seconds"));
+    // A plain node sends no alerts, and `alert set` would not keep its copy of the URLs up to date.
+    assert!(!file_of("lon-1").contains("[alert]"));
     let keys_of = |server: &str| datacenter.run(server, "cat .ssh/authorized_keys");
     assert!(keys_of("lon-1").contains("postroad connect") && keys_of("lon-1") == keys_of("ams-1"));
 
@@ -149,11 +150,19 @@ fn setup_shows_why_a_cloud_image_rejects_root() {
 
 #[test]
 fn alerts_are_set_up_on_a_control_node_that_does_not_vote_yet() {
-    let Some(datacenter) = Datacenter::start(2) else { return };
+    let Some(datacenter) = Datacenter::start(3) else { return };
     datacenter.run(LAPTOP, &format!("postroad setup harbour root@ams-1 root@fra-1 {UNATTENDED}"));
     let set = r#"printf '[alert]\ncommand = "/bin/true"' | postroad alert set --json"#;
     let report = data(&datacenter.run(LAPTOP, set));
     let test_counts = [0, 1].map(|index| report["nodes"][index]["tests"].as_array().unwrap().len());
     assert_eq!(test_counts, [1, 0], "{report}");
     datacenter.run("fra-1", &format!("grep /bin/true {CONFIGURATION}"));
+
+    // A new control node inherits the settings, and the plan does not show the URL.
+    let heartbeat = "[alert]\nheartbeat = \"http://laptop:8080/hush\"";
+    start_nginx(&datacenter, "root@laptop", "server { listen 8080; location /hush { return 200; } }");
+    datacenter.run(LAPTOP, &format!("echo '{heartbeat}' | postroad alert set"));
+    let added = datacenter.run(LAPTOP, &format!("postroad node add root@par-1 {UNATTENDED} 2>&1"));
+    assert!(!added.contains("hush"), "{added}");
+    datacenter.run("par-1", &format!("grep /bin/true {CONFIGURATION} && grep /hush {CONFIGURATION}"));
 }
