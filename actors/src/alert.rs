@@ -102,7 +102,9 @@ impl Alerts {
         if let Some(state) = state {
             causes = causes::find(&problems, &state);
             let drained = state.drained_nodes().map(|(_, name)| name);
-            maintenance::withhold(&mut problems, &causes, drained, self.node.wall());
+            let mut planned = causes::find_stale_copies(&problems, |workload| causes::standby(&state, workload));
+            planned.extend(causes.clone());
+            maintenance::withhold(&mut problems, &planned, drained, self.node.wall());
         }
         let _ = notifier.send(Event::Observed { problems, causes });
     }

@@ -53,6 +53,25 @@ pub(super) fn find(problems: &[Problem], state: &ClusterState) -> Causes {
     problems.iter().filter_map(explained).collect_map()
 }
 
+/// Maps each stale copy to the loss of its standby, which a drain usually leaves on the drained node. Only maintenance
+/// uses this. After an unplanned loss, a stale copy gets its own alert.
+pub(super) fn find_stale_copies<'a>(problems: &[Problem], standby_of: impl Fn(&str) -> Option<&'a Name>) -> Causes {
+    let fleet_problems = || problems.iter().filter(|problem| problem.reporter().is_none());
+    let explained = |problem: &Problem| {
+        let standby = standby_of(name(problem))?;
+        let mut losses = fleet_problems().filter(|loss| matches!(loss.code.as_str(), "NODE_SILENT" | "CONTROL_SILENT"));
+        let loss = losses.find(|loss| name(loss) == standby.as_str())?;
+        Some((problem.key(), Some(loss.key())))
+    };
+    fleet_problems().filter(|problem| problem.code == "WORKLOAD_COPY_STALE").filter_map(explained).collect_map()
+}
+
+pub(super) fn standby<'a>(state: &'a ClusterState, workload: &str) -> Option<&'a Name> {
+    let record = state.workloads.workloads.get(&workload.parse::<Name>().ok()?)?;
+    let standby = record.ownership.as_ref()?.standby?;
+    Some(&state.nodes.get(&standby)?.name)
+}
+
 /// The name in a subject such as `relay fra-1` or `link sql on web-1`.
 fn name(problem: &Problem) -> &str {
     problem.subject.split(' ').nth(1).unwrap_or_default()
@@ -103,6 +122,51 @@ impl<'a> Outages<'a> {
             Source::Relay(node) => self.relays.get(&node).copied(),
             Source::AnyRelay => last_relay,
             Source::Path(nodes) => last_of(nodes).or(last_relay.filter(|_| self.has_no_relay)),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use core::time::Duration;
+
+    use postroad_cluster::alert::{
+        maintenance::withhold,
+        message::{Consequences, Severity},
+    };
+    use postroad_core::time::WallTime;
+
+    use super::*;
+
+    fn at(minute: u64) -> WallTime {
+        WallTime(0).after(Duration::from_mins(minute))
+    }
+
+    fn problem(code: &str, subject: &str, minute: u64) -> Problem {
+        Problem {
+            code: code.to_owned(),
+            subject: subject.to_owned(),
+            severity: Severity::AtRisk,
+            since: at(minute),
+            message: String::new(),
+            hint: String::new(),
+            consequences: Consequences::default(),
+        }
+    }
+
+    #[test]
+    fn stale_copy_is_withheld_only_while_its_standby_is_in_maintenance() {
+        let drained: Name = "fra-1".parse().unwrap();
+        // fra-1 goes offline at minute 10.
+        for (standby, stale_since, now, is_sent) in
+            [("fra-1", 25, 26, false), ("fra-1", 25, 41, true), ("fra-1", 5, 26, true), ("par-1", 25, 26, true)]
+        {
+            let standby: Name = standby.parse().unwrap();
+            let stale = problem("WORKLOAD_COPY_STALE", "workload shop", stale_since);
+            let mut problems = vec![problem("CONTROL_SILENT", "control fra-1", 10), stale.clone()];
+            let causes = find_stale_copies(&problems, |_| Some(&standby));
+            withhold(&mut problems, &causes, [&drained].into_iter(), at(now));
+            assert_eq!(problems.contains(&stale), is_sent, "{standby}, stale at {stale_since}, now {now}");
         }
     }
 }
