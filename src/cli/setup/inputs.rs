@@ -3,7 +3,7 @@
 use std::{net::Ipv6Addr, path::Path};
 
 use postroad_client::ssh::Target;
-use postroad_cluster::id::{Name, NameError, Role};
+use postroad_cluster::id::{Name, NameError, NodeId, Role};
 use postroad_host::{input, output::errors::Failure};
 use postroad_services::release::signature::TrustedKeys;
 
@@ -46,6 +46,8 @@ pub(super) struct Roster {
 
 #[derive(Clone, Debug)]
 pub(super) struct EnrolledNode {
+    /// Known only if a control node reported it. It changes when the node's host is declared off or replaced.
+    pub(super) id: Option<NodeId>,
     pub(super) name: String,
     pub(super) role: Role,
     pub(super) address: Option<String>,
@@ -60,6 +62,13 @@ pub(super) struct EnrolledNode {
 impl Roster {
     pub(super) fn node(&self, name: &Name) -> Option<&EnrolledNode> {
         self.nodes.iter().find(|node| node.name == name.as_str())
+    }
+}
+
+impl EnrolledNode {
+    /// Whether the cluster has revoked this host's identity, and kept the node's name for another host.
+    pub(super) fn has_revoked(&self, member: &Membership) -> bool {
+        self.id.is_some_and(|id| id != member.id)
     }
 }
 

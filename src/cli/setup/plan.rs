@@ -192,6 +192,7 @@ fn stopped_roster(desired: &DesiredCluster, inspected: &[InspectedHost]) -> Resu
         return Err(Failure::unreachable(message).hint("Include the hosts of its control nodes in the command"));
     };
     let enrolled = |(_, member): &(&InspectedHost, Membership)| EnrolledNode {
+        id: None,
         name: member.name.to_string(),
         role: highest(&member.roles),
         address: None,
@@ -268,7 +269,7 @@ fn place(
     })?;
     let roster = plan.roster.clone().unwrap_or_default();
     if let Some(member) = &member {
-        let is_removed = roster.node(&member.name).is_none();
+        let is_removed = roster.node(&member.name).is_none_or(|node| node.has_revoked(member));
         if member.fingerprint != roster.fingerprint || is_removed {
             let whose = match (member.cluster == desired.cluster, member.fingerprint == roster.fingerprint) {
                 (_, true) => format!("{}, which has removed it", member.cluster),

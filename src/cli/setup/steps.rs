@@ -42,6 +42,7 @@ pub(super) fn roster(client: &Client) -> Result<Roster, Failure> {
     let (list, _) = client.call(endpoint::NODE_LIST.request())?;
     let (control, _) = client.call(endpoint::CONTROL_LIST.request())?;
     let enrolled = |node: types::Node| EnrolledNode {
+        id: Some(node.id),
         is_promoted: control.voters().any(|member| member.id == node.id && member.certified),
         is_alive: node.alive == Some(true),
         role: highest(&node.roles),

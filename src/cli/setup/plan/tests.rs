@@ -58,6 +58,7 @@ fn written(name: &str) -> String {
 
 fn roster(nodes: &[(&str, bool)]) -> Roster {
     let enrolled = |(name, is_promoted): &(&str, bool)| EnrolledNode {
+        id: None,
         name: (*name).to_owned(),
         role: Role::Control,
         address: Some(format!("{name}:9443")),
@@ -106,6 +107,16 @@ fn replacement_host_gets_its_own_address() {
     let plan = plan(&desired(), &hosts, Some(&roster(&[("a", true), ("b", false), ("c", true)]))).unwrap();
     let is_address = |edit: &Edit| edit.key == "relay.advertised" && edit.value == "other:9443";
     assert!(plan.hosts[0].edits().iter().any(is_address), "{plan:?}");
+}
+
+#[test]
+fn former_host_of_a_node_is_rejected() {
+    let mut roster = roster(&[("a", true), ("b", false)]);
+    roster.nodes[1].id = Some(NodeId(5));
+    let plan_for = |id: u64| plan(&desired(), &[host("b", &member("b", id, "ff", false))], Some(&roster));
+    assert!(plan_for(5).is_ok());
+    let failure = plan_for(2).unwrap_err();
+    assert!(failure.code == "HOST_OF_OTHER_CLUSTER" && failure.message.contains("has removed it"), "{failure:?}");
 }
 
 #[test]

@@ -120,6 +120,7 @@ impl ClusterView {
         }
         for record in state.nodes.values() {
             view.roster.nodes.push(EnrolledNode {
+                id: None,
                 name: record.name.to_string(),
                 role: highest_role(&record.roles),
                 address: record.advertised.clone(),

@@ -142,6 +142,7 @@ mod tests {
     #[test]
     fn every_node_needs_suitable_host_unless_skipped() {
         let node = |name: &str, role| EnrolledNode {
+            id: None,
             name: name.to_owned(),
             role,
             address: None,

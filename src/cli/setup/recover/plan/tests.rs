@@ -38,6 +38,7 @@ fn view(voters: &str, is_backup: bool) -> ClusterView {
     for name in voters.split(' ').map(str::to_owned) {
         let role = Role::Control;
         let node = EnrolledNode {
+            id: None,
             name: name.clone(),
             role,
             address: Some(format!("{name}:9443")),
