@@ -60,7 +60,7 @@ pub(in crate::cli) fn set(context: &Context, file: Option<&Path>) -> Result<Outp
         let target = host.as_ref().ok().map(|host| host.target.clone());
         let mut is_configured = false;
         let tests = host.and_then(|host| {
-            if reports.last().is_some_and(|report| report.is_configured) {
+            if has_reloaded_a_node(&reports) {
                 // Give lease holders time to reconnect to the previous voter before this one is reloaded.
                 thread::sleep(REPORT_INTERVAL);
             }
@@ -95,6 +95,11 @@ pub(in crate::cli) fn set(context: &Context, file: Option<&Path>) -> Result<Outp
         );
     }
     Ok(output(&reports, context.style).warn(warnings))
+}
+
+/// Looks at every report, because an unreachable node between two reloads causes no delay.
+fn has_reloaded_a_node(reports: &[NodeReport]) -> bool {
+    reports.iter().any(|report| report.is_configured)
 }
 
 /// Whether a mail server's URL has a password that would cross the network without TLS.
@@ -214,6 +219,14 @@ fn output(reports: &[NodeReport], style: Style) -> Output {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn unreachable_node_does_not_cancel_the_pause_between_reloads() {
+        let report =
+            |is_configured| NodeReport { node: String::new(), target: None, is_configured, tests: Ok(Vec::new()) };
+        assert!(has_reloaded_a_node(&[report(true), report(false)]));
+        assert!(!has_reloaded_a_node(&[report(false)]));
+    }
 
     #[test]
     fn password_is_exposed_only_without_tls_on_another_host() {
