@@ -95,12 +95,20 @@ fn ended(node: &NodeContext, replica: &RunningReplica, result: Result<(), CheckF
 }
 
 async fn run(replica: &RunningReplica, command: Vec<String>, timeout: Duration) -> Result<(), CheckFailure> {
-    match replica.handle.containers() {
-        Some(containers) => {
-            container_health::check_command_result(&containers.exec_check(command, timeout).await?, timeout)
-        }
-        None => replica.handle.check(command, timeout).await.map_err(CheckFailure::Failed),
+    if let Some(containers) = replica.handle.containers() {
+        return container_health::check_command_result(&containers.exec_check(command, timeout).await?, timeout);
     }
+    let checked = replica.handle.check(command, timeout).await;
+    checked.map_err(|why| command_failure(why, readiness::is_serving_process(replica)))
+}
+
+/// Recognizes a check command that could not start because of the process limit (`EAGAIN`). The keeper, which may be
+/// from an earlier release, reports only a sentence. If the command did run, that sentence starts with "the command".
+fn command_failure(why: String, is_serving_process: bool) -> CheckFailure {
+    if is_serving_process && why.ends_with("(os error 11)") && !why.starts_with("the command ") {
+        return CheckFailure::NoResponse("the host has reached its process limit".to_owned());
+    }
+    CheckFailure::Failed(why)
 }
 
 async fn inspect(node: &NodeContext, replica: &RunningReplica, timeout: Duration) -> Result<(), CheckFailure> {
@@ -258,11 +266,11 @@ impl CheckerHandler {
             let backends = workloads.replicas.backends_on_trial(&workload, &replica);
             let unserved = readiness::find_unserved(&node, &replica, backends, timeout).await;
             workloads.replicas.update(&workload, epoch, |replica| replica.unserved_address = unserved);
-            let report_port = |result: Result<Pass, String>| {
+            let report_port = |result: Result<Pass, CheckFailure>| {
                 workloads
                     .replicas
                     .update(&workload, epoch, |replica| replica.is_redirected = result == Ok(Pass::Redirect));
-                report_result(result.map(drop).map_err(CheckFailure::Failed));
+                report_result(result.map(drop));
             };
             let is_confirming = is_settled && replica.is_confirmation_due();
             match probe {
@@ -275,9 +283,7 @@ impl CheckerHandler {
                     (verdict @ Err(CheckFailure::Failed(_)), _) | (verdict, None) => report_result(verdict),
                     // A refused connection is a failure even while the engine is unresponsive.
                     (verdict, Some(port)) => {
-                        let report_both = |result: Result<Pass, String>| {
-                            report_result(result.map_err(CheckFailure::Failed).and(verdict));
-                        };
+                        let report_both = |result: Result<Pass, CheckFailure>| report_result(result.and(verdict));
                         readiness::check(&node, &replica, port, None, timeout, report_both).await;
                     }
                 },
@@ -356,5 +362,25 @@ impl EffectHandler<Checker> for CheckerHandler {
             let _ = me.send(Event::Timer { number: 0 });
         }
         Some(Event::Changed { replica: self.workloads.replicas.watched(&self.workload) })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn host_at_its_process_limit_does_not_fail_a_serving_process() {
+        let limit = "Resource temporarily unavailable (os error 11)";
+        for (why, is_serving_process, counts) in [
+            (format!("could not start the command: {limit}"), true, false),
+            (format!("could not run /bin/check: {limit}"), true, false),
+            (format!("could not start the command: {limit}"), false, true),
+            (format!("the command exited with status 1: {limit}"), true, true),
+            ("could not run /bin/check: No such file or directory (os error 2)".to_owned(), true, true),
+        ] {
+            let failure = command_failure(why.clone(), is_serving_process);
+            assert_eq!(matches!(failure, CheckFailure::Failed(_)), counts, "{why}");
+        }
     }
 }

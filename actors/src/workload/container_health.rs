@@ -9,7 +9,7 @@ use crate::ports::engine::{Container, ContainerState, EngineError, ExecOutput};
 pub(super) enum CheckFailure {
     /// The replica is not healthy.
     Failed(String),
-    /// The engine did not respond, which is not the replica's fault.
+    /// The engine did not respond, or the host could not run the check. Neither is the replica's fault.
     NoResponse(String),
     /// The project's start order has not reached the checked service yet.
     Waiting(String),

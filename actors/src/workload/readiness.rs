@@ -9,7 +9,7 @@ use std::{
 use postroad_cluster::workload::http_probe::HealthCheck;
 use postroad_transport::network::TcpStream;
 
-use super::replicas::RunningReplica;
+use super::{container_health::CheckFailure, replicas::RunningReplica};
 use crate::{context::NodeContext, ports::sleep};
 
 /// How long a replica has to close the connection of a check.
@@ -30,24 +30,26 @@ pub(super) async fn check(
     port: u16,
     http: Option<&HealthCheck>,
     timeout: Duration,
-    report_result: impl FnOnce(Result<Pass, String>) + Send,
+    report_result: impl FnOnce(Result<Pass, CheckFailure>) + Send,
 ) {
     let what = http.map_or_else(|| format!("port {port}"), |http| format!("GET {}", http.path));
     let pending_request = async {
         let connected = replica.connect_for_check(node, "", port).await;
-        let mut tcp = connected.map_err(|error| format!("cannot connect to 127.0.0.1:{port} ({})", error.kind()))?;
+        let mut tcp = connected.map_err(|error| connect_failure(port, error.kind(), is_serving_process(replica)))?;
         let Some(http) = http else { return Ok((tcp, Ok(Pass::Plain))) };
-        let response =
-            send_check(&mut tcp, http).await.ok_or_else(|| format!("{what} was closed without a response"))?;
+        let closed = || CheckFailure::Failed(format!("{what} was closed without a response"));
+        let response = send_check(&mut tcp, http).await.ok_or_else(closed)?;
         let pass = if HealthCheck::is_redirect(&response) { Pass::Redirect } else { Pass::Plain };
         let origin = http.origin.as_ref().map_or_default(|origin| format!(", requested as {origin}"));
         let judged = HealthCheck::judge(&response).map_err(|responded| format!("{what} responded {responded}{origin}"));
-        Ok((tcp, judged.map(|()| pass)))
+        Ok((tcp, judged.map(|()| pass).map_err(CheckFailure::Failed)))
     };
-    let asked: Result<(TcpStream, Result<Pass, String>), String> = tokio::select! {
+    let asked: Result<(TcpStream, Result<Pass, CheckFailure>), CheckFailure> = tokio::select! {
         biased;
         asked = pending_request => asked,
-        () = sleep(&*node.clock, timeout) => Err(format!("{what} did not respond within {} s", timeout.as_secs())),
+        () = sleep(&*node.clock, timeout) => {
+            Err(CheckFailure::Failed(format!("{what} did not respond within {} s", timeout.as_secs())))
+        }
     };
     let (tcp, result) = match asked {
         Ok(responded) => responded,
@@ -59,6 +61,19 @@ pub(super) async fn check(
         () = sleep(&*node.clock, LEAVE_TIMEOUT) => {}
         () = leave(tcp) => {}
     }
+}
+
+/// Whether a replica is excused from a check for which the host has no free port or process. A container has its own
+/// ports and limits, so a restart may help it. A replica that does not serve yet should fail and start elsewhere.
+pub(super) fn is_serving_process(replica: &RunningReplica) -> bool {
+    replica.serves && replica.handle.containers().is_none()
+}
+
+fn connect_failure(port: u16, kind: io::ErrorKind, is_serving_process: bool) -> CheckFailure {
+    if is_serving_process && kind == io::ErrorKind::AddrNotAvailable {
+        return CheckFailure::NoResponse("the host has no free ephemeral ports".to_owned());
+    }
+    CheckFailure::Failed(format!("cannot connect to 127.0.0.1:{port} ({kind})"))
 }
 
 /// Whether one container of a project passes the HTTP check.
@@ -149,6 +164,23 @@ async fn read(tcp: &mut TcpStream, into: &mut [u8]) -> Option<usize> {
         match tcp.read.try_read(into) {
             Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
             result => return result.ok().filter(|count| *count > 0),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn host_without_free_ports_does_not_fail_a_serving_process() {
+        for (kind, is_serving_process, counts) in [
+            (io::ErrorKind::AddrNotAvailable, true, false),
+            (io::ErrorKind::AddrNotAvailable, false, true),
+            (io::ErrorKind::ConnectionRefused, true, true),
+        ] {
+            let failure = connect_failure(80, kind, is_serving_process);
+            assert_eq!(matches!(failure, CheckFailure::Failed(_)), counts, "{kind}, {is_serving_process}");
         }
     }
 }
