@@ -191,8 +191,10 @@ impl SystemProbe {
             }
             Err(failure) => {
                 self.record_failure(&login, &failure);
+                // If the server is not known to be down, the old connection shows whether it still serves its clients.
+                let may_be_alive = failure.cause.is_refusal() || connect::is_local_failure(&failure);
                 match idle {
-                    Some(old) if failure.cause.is_refusal() => self.run_probe(old, &login, Some(failure)).await,
+                    Some(old) if may_be_alive => self.run_probe(old, &login, Some(failure)).await,
                     _ => Err(failure),
                 }
             }
@@ -246,6 +248,61 @@ async fn query(
         }
         (Engine::CustomMysql | Engine::CustomPostgres, None) => {
             Err(ProbeError::new(ProbeErrorKind::Answer, "no query is configured"))
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::path::Path;
+
+    use rustix::io::Errno;
+    use tokio::{
+        io::{AsyncReadExt as _, AsyncWriteExt as _},
+        net::TcpListener,
+    };
+
+    use super::{settings::Tls, *};
+    use crate::balancer::config::{NodeSource, parse};
+
+    /// Accepts one PostgreSQL login, and closes the connection when a query arrives. Returns the type of that message.
+    async fn serve_login(listener: TcpListener) -> u8 {
+        let (mut tcp, _) = listener.accept().await.unwrap();
+        let mut startup = vec![0; tcp.read_u32().await.unwrap() as usize - 4];
+        tcp.read_exact(&mut startup).await.unwrap();
+        // AuthenticationOk and ReadyForQuery.
+        tcp.write_all(b"R\0\0\0\x08\0\0\0\0Z\0\0\0\x05I").await.unwrap();
+        tcp.read_u8().await.unwrap()
+    }
+
+    #[tokio::test]
+    async fn probe_uses_its_old_connection_if_the_host_cannot_open_a_new_one() {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let address = listener.local_addr().unwrap();
+        let server = tokio::spawn(serve_login(listener));
+        let text = "[proxy]\nrw = '127.0.0.1:1'\nengine = 'postgres'\n[monitor]\nuser = 'a'";
+        let parsed = parse(Path::new("proxy.toml"), text, NodeSource::Either, None).unwrap().probe;
+        let settings = ProbeSettings { tls: Tls::Disabled, proxy_protocol: false, ..parsed };
+        // Binding a foreign address fails with the same error as connecting without a free port.
+        let unusable = ProbeSettings { source: Some([203, 0, 113, 9].into()), ..settings.clone() };
+        let settings = Arc::new(settings);
+        let session = Session::open(&Login::new(address, Arc::clone(&settings))).await.unwrap();
+        let probe = SystemProbe {
+            node: "db-1".to_owned(),
+            probes: SystemProbes::new(unusable.clone()),
+            idle: Mutex::new(Some(IdleConnection { address, session, answered: PROBES_PER_CONNECTION, settings })),
+            refusal: Mutex::new(None),
+            has_patroni_tls: AtomicBool::new(false),
+        };
+        let failure = probe.run(Login::new(address, Arc::new(unusable)), None).await.unwrap_err();
+        assert_eq!(failure.cause, ProbeErrorKind::Connection, "{failure}");
+        assert_eq!(server.await.unwrap(), b'Q');
+    }
+
+    #[test]
+    fn missing_descriptors_are_a_local_failure_but_a_reset_is_not() {
+        for (errno, is_local) in [(Errno::MFILE, true), (Errno::NFILE, true), (Errno::CONNRESET, false)] {
+            assert_eq!(connect::is_local_failure(&connect::lost(errno.into())), is_local, "{errno}");
         }
     }
 }

@@ -225,7 +225,10 @@ impl ProbeErrorKind {
             Self::Refused => {
                 "connection refused: nothing is listening on that port, or a firewall rejects the connection"
             }
-            Self::Source => "the source address cannot be used: [proxy] source must be an address of this host",
+            Self::Source => {
+                "the source address cannot be used: this host has no free ephemeral ports, or [proxy] source is not \
+                 one of its addresses"
+            }
             Self::Authentication => {
                 "authentication failed: check [monitor] user and password, and that the account's host matches this \
                  balancer's address as the node sees it"

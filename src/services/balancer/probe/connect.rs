@@ -10,6 +10,7 @@ use postroad_cluster::balancer::{
     database::evidence::{ProbeError, ProbeErrorKind},
     proxy_header::Header,
 };
+use rustix::io::Errno;
 use socket2::SockRef;
 use tokio::{
     io::AsyncWriteExt,
@@ -57,6 +58,17 @@ fn socket(source: Option<IpAddr>, address: SocketAddr) -> Result<TcpSocket, Prob
 
 pub(super) fn lost(error: io::Error) -> ProbeError {
     ProbeError::new(ProbeErrorKind::Connection, error)
+}
+
+/// Whether a connection failed because this host has no free port or file descriptor, which reveals nothing about the
+/// server.
+pub(super) fn is_local_failure(failure: &ProbeError) -> bool {
+    let is_caused_by = |errno: Errno| failure.detail.ends_with(&io::Error::from(errno).to_string());
+    match failure.cause {
+        ProbeErrorKind::Source => true,
+        ProbeErrorKind::Connection => is_caused_by(Errno::MFILE) || is_caused_by(Errno::NFILE),
+        _ => false,
+    }
 }
 
 fn refused(address: SocketAddr, error: &io::Error) -> ProbeError {
