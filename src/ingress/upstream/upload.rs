@@ -21,7 +21,7 @@ use tokio::time::{Instant, sleep, timeout_at};
 
 use super::{
     collection::{BUFFERED_BYTES_MAX, BufferPolicy, WaitPolicy},
-    spool::{CHUNK_BYTES, Spool, SpoolBudget},
+    spool::{CHUNK_BYTES, Spool, SpoolBudget, spill},
 };
 use crate::{
     downstream::body::{BodyError, RequestBody},
@@ -107,16 +107,6 @@ async fn next_frame(
     }
 }
 
-/// Writes a chunk to the spool file and returns whether that succeeded. If not, the rest of the body is streamed to the
-/// replica.
-async fn spill(spool: &mut Option<Spool>, chunk: Bytes, budget: &Arc<SpoolBudget>) -> bool {
-    let written = match spool {
-        Some(spool) => spool.write(chunk).await,
-        None => async { spool.insert(Spool::create(budget).await?).write(chunk).await }.await,
-    };
-    written.inspect_err(|error| budget.warn(error)).is_ok()
-}
-
 impl Upload {
     /// Buffers as much of a body as `rule` requires before the request is sent to a replica.
     pub(crate) async fn read(
@@ -129,6 +119,7 @@ impl Upload {
         let mut spool = None;
         let mut trailers = None;
         let started = Instant::now();
+        let has_length = body.size_hint().exact().is_some();
         let mut count = 0;
         let mut in_memory = HeldBytes::default();
         while !body.is_end_stream() && count + body.size_hint().lower() <= rule.bytes_max {
@@ -141,7 +132,7 @@ impl Upload {
             if data.len() < BUFFERED_BYTES_MAX { &mut data } else { &mut tail }.extend_from_slice(&more);
             if tail.len() >= CHUNK_BYTES && count <= rule.bytes_max {
                 let chunk = Bytes::from(mem::take(&mut tail));
-                if !Box::pin(spill(&mut spool, chunk.clone(), budget)).await {
+                if !Box::pin(spill(&mut spool, chunk.clone(), has_length, budget)).await {
                     tail = chunk.into();
                     break;
                 }
