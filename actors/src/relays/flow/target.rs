@@ -4,7 +4,7 @@
 //! Every stream that the other node opens on a circuit arrives here. The first frame says whether the stream is a
 //! flow's tunnel. Other kinds of streams are passed to their own modules.
 
-use std::{fmt, io, sync::Arc};
+use std::{fmt, io, net::SocketAddr, pin::pin, sync::Arc};
 
 use bytes::Bytes;
 use postroad_cluster::{
@@ -381,14 +381,33 @@ enum TargetError {
     NoAddress(String),
     #[error("{0} did not respond within {seconds} s", seconds = TARGET_CONNECT_TIMEOUT.as_secs())]
     TimedOut(String),
+    #[error(
+        "could not resolve {0}: DNS did not respond within {seconds} s",
+        seconds = TARGET_CONNECT_TIMEOUT.as_secs()
+    )]
+    LookupTimedOut(String),
+}
+
+/// Waits for the lookup of `target`. A timeout is blamed on DNS, because the target has not been contacted yet.
+async fn resolve_before(
+    target: &str,
+    lookup: impl Future<Output = io::Result<Vec<SocketAddr>>>,
+    deadline: impl Future<Output = ()>,
+) -> Result<Vec<SocketAddr>, TargetError> {
+    tokio::select! {
+        biased;
+        addresses = lookup => addresses.map_err(TargetError::Network),
+        () = deadline => Err(TargetError::LookupTimedOut(target.to_owned())),
+    }
 }
 
 /// Resolves the target, and races connections to those of its addresses that this node's settings allow.
 async fn dial(context: &RelaysContext, target: &str) -> Result<TcpStream, TargetError> {
+    let network = &context.node.network;
+    let clock = &*context.node.clock;
+    let mut deadline = pin!(sleep(clock, TARGET_CONNECT_TIMEOUT));
+    let addresses = resolve_before(target, network.resolve(target), deadline.as_mut()).await?;
     let dialling = async {
-        let network = &context.node.network;
-        let clock = &*context.node.clock;
-        let addresses = network.resolve(target).await.map_err(TargetError::Network)?;
         let allowed = context.node.settings.allowed_targets.select(addresses);
         let addresses = allowed.map_err(|why| TargetError::Network(io::Error::other(why)))?;
         // Attempts that lose are dropped before any byte is written, so the flow's bytes reach one connection.
@@ -402,6 +421,19 @@ async fn dial(context: &RelaysContext, target: &str) -> Result<TcpStream, Target
     tokio::select! {
         biased;
         tcp = dialling => tcp,
-        () = sleep(&*context.node.clock, TARGET_CONNECT_TIMEOUT) => Err(TargetError::TimedOut(target.to_owned())),
+        () = deadline => Err(TargetError::TimedOut(target.to_owned())),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::future::{pending, ready};
+
+    use super::*;
+
+    #[tokio::test]
+    async fn hung_lookup_is_blamed_on_dns_and_not_on_the_target() {
+        let error = resolve_before("db.test:5432", pending(), ready(())).await.unwrap_err();
+        assert_eq!(error.to_string(), "could not resolve db.test:5432: DNS did not respond within 10 s");
     }
 }
