@@ -436,6 +436,26 @@ fn outage_is_reported_even_if_the_alert_for_its_cause_was_already_sent() {
 }
 
 #[test]
+fn outage_is_reported_if_it_is_detected_after_an_alert_with_many_minor_consequences() {
+    let node = problem("NODE", Severity::Degraded);
+    let risk = |number| Problem { subject: format!("workload w{number}"), ..problem("VOTERS", Severity::AtRisk) };
+    let mut all: Vec<Problem> = (0..20).map(risk).collect();
+    all.push(problem("LINK_DOWN", Severity::Failing));
+    // It starts together with the others.
+    let shop = problem("ADDRESS_FAILING", Severity::Failing);
+    let mut leader = Fixture::new(&[Integration::Webhook]);
+    for consequence in all.iter().chain([&shop]) {
+        leader.explain(consequence, Some(&node));
+    }
+    all.push(node);
+    leader.observe(50, &all);
+    assert_eq!(leader.arrived(), [(AlertKind::Begin, 1, vec!["NODE".into()])]);
+    all.push(shop);
+    leader.observe(60, &all);
+    assert_eq!(leader.arrived(), [(AlertKind::Begin, 1, vec!["ADDRESS_FAILING".into()])]);
+}
+
+#[test]
 fn cleared_alert_stays_cleared_while_its_subject_has_another_problem() {
     let address = problem("ADDRESS", Severity::Failing);
     let down = Problem { code: "DOWN".into(), ..address.clone() };
