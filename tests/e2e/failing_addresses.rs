@@ -30,11 +30,32 @@ class Site(http.server.BaseHTTPRequestHandler):
 http.server.ThreadingHTTPServer(('127.0.0.1', int(os.environ['PORT'])), Site).serve_forever()
 ";
 
-/// Returns the status code of the response.
-fn get(port: u16, host: &str, path: &str) -> String {
+/// A web server that breaks in a different way for each host while the file `broken` exists.
+const SUBTLE_SITE: &str = "#!/usr/bin/python3
+import http.server, os, time
+class Site(http.server.BaseHTTPRequestHandler):
+    def do_GET(self):
+        fault = self.headers['Host'] if os.path.exists('DIR/broken') else None
+        if fault == 'hung.test':
+            time.sleep(600)
+        self.send_response(500 if fault == 'api.test' and self.path != '/' else 200)
+        self.send_header('Content-Length', '1000' if fault == 'cut.test' else '0')
+        self.end_headers()
+    do_HEAD = do_GET
+http.server.ThreadingHTTPServer(('127.0.0.1', int(os.environ['PORT'])), Site).serve_forever()
+";
+
+/// Sends a request without waiting for the response.
+fn request(port: u16, host: &str, path: &str) -> TcpStream {
     let mut tcp = TcpStream::connect(("127.0.0.1", port)).unwrap();
     tcp.set_read_timeout(Some(WAIT_TIMEOUT)).unwrap();
     write!(tcp, "GET {path} HTTP/1.1\r\nHost: {host}\r\nConnection: close\r\n\r\n").unwrap();
+    tcp
+}
+
+/// Returns the status code of the response.
+fn get(port: u16, host: &str, path: &str) -> String {
+    let mut tcp = request(port, host, path);
     let mut response = String::new();
     tcp.read_to_string(&mut response).unwrap();
     response.split(' ').nth(1).unwrap().to_owned()
@@ -80,6 +101,47 @@ fn failing_site_is_reported_within_a_minute_and_a_scanned_site_is_not() {
     sleep(Duration::from_secs(15));
     hosts.until(0, "status", |status| subjects(status, "ADDRESS_FAILING").is_empty());
     for name in ["shop", "blog"] {
+        hosts.cli(0, &format!("workload stop {name}")).done();
+    }
+}
+
+#[test]
+fn unique_urls_truncated_bodies_and_waiting_clients_are_reported() {
+    let Some(_) = programs::find(&["python3"]) else { return };
+    let mut hosts = cluster(SUBTLE_SITE);
+    let http = free_port();
+    hosts.configure(0, &format!("[workload]\nrun = \"on\"\n[http]\nlisten = \"127.0.0.1:{http}\"\n"));
+    hosts.signal(0, Signal::TERM);
+    hosts.start(0);
+    let names = ["api", "cut", "hung"];
+    for name in names {
+        let port = free_port();
+        let options = format!("--port {port} --env PORT={port} --from ams-1=http://{name}.test --prove-after 1");
+        hosts.cli(0, &format!("workload add {name} --run {} --on ams-1 {options}", hosts.path("api").display())).done();
+        hosts.cli(0, &format!("workload wait {name}")).done();
+    }
+    for order in 0..10 {
+        assert_eq!(get(http, "api.test", &format!("/orders/{order}")), "200");
+    }
+
+    fs::write(hosts.path("broken"), "").unwrap();
+    let waiting = [request(http, "hung.test", "/cart"), request(http, "hung.test", "/cart")];
+    let began = Instant::now();
+    for order in 10.. {
+        assert_eq!(get(http, "api.test", &format!("/orders/{order}")), "500");
+        // The ingress may reset the connection.
+        drop(request(http, "cut.test", "/cart").read_to_end(&mut Vec::new()));
+        let status = hosts.until(0, "status", |_| true);
+        let mut failing = subjects(&status, "ADDRESS_FAILING");
+        failing.sort_unstable();
+        if failing == ["workload api", "workload cut", "workload hung"] {
+            break;
+        }
+        assert!(began.elapsed() < Duration::from_mins(3), "only these are reported: {failing:?}");
+        sleep(Duration::from_secs(1));
+    }
+    drop(waiting);
+    for name in names {
         hosts.cli(0, &format!("workload stop {name}")).done();
     }
 }

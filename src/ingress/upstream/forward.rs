@@ -3,29 +3,38 @@
 //!
 //! Every client connection reserves space for a request's future, so the HTTP/2 futures are boxed.
 
-use std::{sync::Arc, time::Duration};
+use std::{mem, sync::Arc, time::Duration};
 
 use bytes::Bytes;
+use http_body_util::BodyExt as _;
 use hyper::{Response, StatusCode, body::Body as _, header, http::request::Parts};
 use postroad_actors::{
     start::NodeHandle,
-    workload::routing::forward::{self, Connection, Failure, HttpRoute, Request},
+    workload::routing::forward::{self, Connection, Failure, HttpRoute, Request, WatchedRequest},
 };
 use postroad_cluster::{
     id::NodeId,
-    workload::{failing::FailureSymptom, request::ReplicaProtocol},
+    workload::{
+        failing::{DELAYED_AFTER, FailureSymptom},
+        request::ReplicaProtocol,
+    },
 };
 use postroad_host::config::http::Http;
 use tokio::time::sleep;
 
 use super::{
     collection::BufferPolicy,
-    exchange::{Content, Unanswered},
+    exchange::{Content, ContentError, Unanswered},
     http1, http2, socket_io,
     spool::SpoolBudget,
     upload::Upload,
 };
-use crate::{downstream::body::RequestBody, grpc, interim::Interims, pages::ErrorPages};
+use crate::{
+    downstream::body::{BodyError, RequestBody},
+    grpc,
+    interim::Interims,
+    pages::ErrorPages,
+};
 
 /// Passes requests to replicas.
 pub(crate) struct Forwarder {
@@ -83,17 +92,20 @@ impl Forwarder {
             is_long_poll: session.is_some() && socket_io::is_long_poll(head),
             has_page: self.pages.get(&route.workload).is_some(),
         };
-        let send = move |connection, upload| self.send(connection, head, upload, interims, is_http2);
+        let send = move |connection, upload| self.send(route, connection, head, upload, interims, is_http2);
         let target = head.uri.path_and_query().map_or("", |target| target.as_str());
         let mut watched = self.replicas.watch(route, request.method, target);
         let note_try = |node: NodeId, tries: u32| {
             watched.reached_replica();
             record_attempt(node, tries);
         };
-        let forward::Forwarded { answer: response, node, tries } =
+        let forward::Forwarded { answer: mut response, node, tries } =
             self.replicas.pass(&request, &mut upload, note_try, send).await;
-        match &response {
-            Ok(response) => watched.responded(response.status().as_u16()),
+        match &mut response {
+            Ok(response) => {
+                watch_body(response, &watched);
+                watched.responded(response.status().as_u16());
+            }
             Err(Failure::Unreached(_)) => watched.failed(FailureSymptom::Unreached),
             Err(Failure::Failed(_) | Failure::Late) => watched.failed(FailureSymptom::NoResponse),
             Err(Failure::Incomplete(_)) => watched.ignore(),
@@ -110,6 +122,7 @@ impl Forwarder {
     /// Sends the request to a replica and waits for the response head.
     async fn send(
         &self,
+        route: &HttpRoute,
         connection: Connection<http2::Connection>,
         head: &Parts,
         upload: Upload,
@@ -134,7 +147,11 @@ impl Forwarder {
                 }
             } => answered?,
             () = async {
-                sleep(self.answer_timeout).await;
+                sleep(self.answer_timeout.min(DELAYED_AFTER)).await;
+                if self.answer_timeout > DELAYED_AFTER {
+                    self.replicas.note_delay(route);
+                    sleep(self.answer_timeout.saturating_sub(DELAYED_AFTER)).await;
+                }
                 if let Some(state) = &state {
                     Box::pin(state.wait_until_idle(self.answer_timeout)).await;
                 }
@@ -142,4 +159,22 @@ impl Forwarder {
         };
         Ok((response.status().as_u16(), response))
     }
+}
+
+/// Makes a successful response count as a failure if the replica does not send its complete body. A body without a
+/// `Content-Length` is not watched, because some programs routinely end a stream by closing the connection.
+fn watch_body(response: &mut Response<Content>, watched: &WatchedRequest<'_>) {
+    let is_streaming = matches!(response.body(), Content::Streaming(_));
+    if !is_streaming || !response.status().is_success() || !response.headers().contains_key(header::CONTENT_LENGTH) {
+        return;
+    }
+    let record_truncation = watched.truncation_recorder();
+    let body = mem::take(response.body_mut()).map_err(move |error: ContentError| {
+        // A `BodyError` is the client's fault.
+        if !error.is::<BodyError>() {
+            record_truncation();
+        }
+        error
+    });
+    *response.body_mut() = Content::Streaming(Box::pin(body));
 }

@@ -137,6 +137,12 @@ impl<H: Reusable> Forwarder<H> {
         WatchedRequest::new(&self.routing, route, method, target)
     }
 
+    /// Records that a request is still waiting for its replica after `DELAYED_AFTER`.
+    #[doc(hidden)]
+    pub fn note_delay(&self, route: &HttpRoute) {
+        self.routing.note_delay(route);
+    }
+
     /// Closes the idle connections.
     pub fn close_idle(&self) {
         if let Some(pool) = &self.http1 {

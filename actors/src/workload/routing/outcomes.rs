@@ -25,7 +25,7 @@ const ABANDONED_AFTER: Duration = Duration::from_secs(1);
 
 /// A guard for a client's request. If it is dropped without an outcome, the client has stopped waiting.
 pub struct WatchedRequest<'a> {
-    routing: &'a Routing,
+    routing: &'a Arc<Routing>,
     /// `None` once the outcome is known.
     key: Option<Key>,
     page: Digest,
@@ -36,7 +36,7 @@ pub struct WatchedRequest<'a> {
 
 impl<'a> WatchedRequest<'a> {
     /// `target` is the request's path and query.
-    pub(super) fn new(routing: &'a Routing, route: &HttpRoute, method: &str, target: &str) -> Self {
+    pub(super) fn new(routing: &'a Arc<Routing>, route: &HttpRoute, method: &str, target: &str) -> Self {
         let key = Some((route.own, Some(route.address)));
         let page = Digest::page(method, target);
         Self { routing, key, page, began: routing.node.now(), if_abandoned: FailureSymptom::Unreached }
@@ -46,6 +46,20 @@ impl<'a> WatchedRequest<'a> {
     #[doc(hidden)]
     pub const fn reached_replica(&mut self) {
         self.if_abandoned = FailureSymptom::NoResponse;
+    }
+
+    /// Returns a function that records that the replica's response was truncated. It outlives this guard, because the
+    /// body is sent later.
+    #[doc(hidden)]
+    pub fn truncation_recorder(&self) -> impl Fn() + Send + use<> {
+        let routing = Arc::clone(self.routing);
+        let key = self.key;
+        let page = self.page;
+        move || {
+            let Some(key) = key else { return };
+            let now = routing.node.now();
+            routing.outcomes.update(key, |history| history.truncated(now, page));
+        }
     }
 
     pub fn responded(mut self, status: u16) {
@@ -80,6 +94,13 @@ impl Drop for WatchedRequest<'_> {
 }
 
 impl Routing {
+    /// Records that a replica has not responded to a request within `DELAYED_AFTER`.
+    pub(super) fn note_delay(&self, route: &HttpRoute) {
+        let now = self.node.now();
+        let key = (route.own, Some(route.address));
+        self.outcomes.update(key, |history| history.delayed(now));
+    }
+
     /// Records whether a connection that arrived at a TCP port at `began` has reached a replica.
     pub(super) fn note_connection(&self, own: LinkId, began: MonotonicTime, is_reached: bool) {
         let now = self.node.now();

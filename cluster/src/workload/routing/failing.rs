@@ -8,6 +8,7 @@
 //! - The node's own request to the address fails too.
 //! - Clients keep requesting a page that always fails, or get no response on pages that worked.
 //! - Requests hang on many different paths.
+//! - Many different pages fail on an endpoint that worked earlier.
 //!
 //! Each confirmation expires separately, so that a scanner's errors cannot keep it alive after an outage.
 
@@ -16,7 +17,13 @@ use core::time::Duration;
 use postroad_core::time::MonotonicTime;
 use serde::{Deserialize, Serialize};
 
+pub use self::{digest::Digest, stall::DELAYED_AFTER};
+use self::{spread::EndpointErrors, stall::Stall};
 use crate::id::Name;
+
+mod digest;
+mod spread;
+mod stall;
 
 /// The maximum number of failing addresses in one report. If more addresses fail, they most likely have a common cause.
 pub const REPORTED_MAX: usize = 32;
@@ -96,56 +103,6 @@ pub struct FailingAddress {
     pub waited_seconds: u64,
 }
 
-/// A hash of an address or of a page. It is computed for every request, and a collision is harmless, so it is FNV-1a.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Digest(u32);
-
-impl Digest {
-    /// The bit that marks a page whose path contains a dot.
-    const FILE: u32 = 0x8000_0000;
-
-    /// The six bits of a page that depend only on its method and path, and not on its query.
-    const PATH: u32 = 0x3F00_0000;
-
-    #[must_use]
-    pub fn new(first: &str, second: &str) -> Self {
-        let bytes = first.bytes().chain(second.bytes());
-        Self(bytes.fold(0x811C_9DC5, Self::mix))
-    }
-
-    fn mix(hash: u32, byte: u8) -> u32 {
-        (hash ^ u32::from(byte)).wrapping_mul(0x0100_0193)
-    }
-
-    /// Returns the digest of a request. `target` is its path and query.
-    #[must_use]
-    pub fn page(method: &str, target: &str) -> Self {
-        let mut bytes = target.bytes();
-        let mut path_hash = Self::new(method, "").0;
-        let mut is_file = false;
-        for byte in bytes.by_ref().take_while(|byte| *byte != b'?') {
-            path_hash = Self::mix(path_hash, byte);
-            is_file |= byte == b'.';
-        }
-        let hash = (bytes.fold(path_hash, Self::mix) & !Self::PATH) | (path_hash & Self::PATH);
-        Self(if is_file { hash | Self::FILE } else { hash & !Self::FILE })
-    }
-
-    /// Whether the page looks like a file, such as `/.env` or `/wp-login.php`. Scanners request these repeatedly.
-    const fn is_file(self) -> bool {
-        (self.0 & Self::FILE) != 0
-    }
-
-    /// A number below 64 that is the same for all queries on one path.
-    const fn path_slot(self) -> usize {
-        ((self.0 & Self::PATH) >> Self::PATH.trailing_zeros()) as usize
-    }
-
-    const fn slot(self) -> usize {
-        self.0 as usize % PAGES_MAX
-    }
-}
-
 /// The recent outcomes at one address of one node.
 #[derive(Debug)]
 pub struct AddressHistory {
@@ -153,6 +110,7 @@ pub struct AddressHistory {
     last_wait: Duration,
     served: [Digest; PAGES_MAX],
     run: Option<FailureRun>,
+    stall: Option<Stall>,
     /// When the node may send its next check request. This is `NEVER` while a check is in flight.
     next_check: MonotonicTime,
 }
@@ -174,6 +132,7 @@ struct FailureRun {
     /// The pages that keep failing, except for files that never worked.
     pages: [Option<FailingPage>; FAILING_PAGES_MAX],
     hang: WidespreadHang,
+    endpoint_errors: EndpointErrors,
 }
 
 /// Tracks a hang that is spread over so many pages that no single page fails repeatedly. Files are ignored, because
@@ -275,6 +234,7 @@ impl Default for AddressHistory {
         Self {
             served: [Digest::default(); PAGES_MAX],
             run: None,
+            stall: None,
             next_check: MonotonicTime::ZERO,
             last_wait: Duration::ZERO,
         }
@@ -315,6 +275,7 @@ impl AddressHistory {
         let Some(run) = &mut self.run else { return };
         run.regressions = None;
         run.hang.record_success(page);
+        run.endpoint_errors.record_success(page);
         for slot in &mut run.pages {
             slot.take_if(|held| held.page == page || !held.has_clients);
         }
@@ -327,10 +288,29 @@ impl AddressHistory {
     /// Records a replica's response. A 4xx status is the client's fault, and 501 and 505 reject an unusual method or
     /// protocol. These count neither way, so that a scanner can neither raise an alert nor hide an outage.
     pub fn responded(&mut self, began: MonotonicTime, now: MonotonicTime, page: Digest, status: u16) {
+        // A late response shows that the delays are normal. Files are usually served even if the program hangs.
+        if now.duration_since(began) >= DELAYED_AFTER || (status < 400 && !page.is_file()) {
+            self.stall = None;
+        }
         match status {
             ..400 => self.served(now, page),
             400..=499 | 501 | 505 => {}
             _ => self.failed(began, now, page, FailureSymptom::Status(status)),
+        }
+    }
+
+    /// Records that a request has waited for [`DELAYED_AFTER`], and is still waiting.
+    pub fn delayed(&mut self, now: MonotonicTime) {
+        self.stall.take_if(|stall| stall.has_expired(now));
+        self.stall.get_or_insert(Stall::new(now)).record(now);
+    }
+
+    /// Records that a response ended before its `Content-Length`. Its status was already recorded as a success.
+    pub fn truncated(&mut self, now: MonotonicTime, page: Digest) {
+        self.failed(now, now, page, FailureSymptom::NoResponse);
+        // Unlike a missing response, this does not happen on a healthy site.
+        if let Some(run) = &mut self.run {
+            run.conclusive = run.conclusive.saturating_add(1);
         }
     }
 
@@ -358,6 +338,7 @@ impl AddressHistory {
             regressions: None,
             pages: [None; FAILING_PAGES_MAX],
             hang: WidespreadHang::default(),
+            endpoint_errors: EndpointErrors::default(),
         });
         // A response ends an outage in which no replica was reached. That time must not count against the program.
         if run.symptom == FailureSymptom::Unreached && matches!(symptom, FailureSymptom::Status(_)) {
@@ -386,6 +367,9 @@ impl AddressHistory {
         if symptom == FailureSymptom::NoResponse && self.last_wait >= HANG_MIN {
             run.hang.record_hang(now, page, has_worked);
         }
+        if matches!(symptom, FailureSymptom::Status(_)) {
+            run.endpoint_errors.record_error(now, page, &self.served);
+        }
         if has_worked || !page.is_file() {
             run.record_page(now, page, has_worked || symptom == FailureSymptom::NoResponse);
         }
@@ -396,7 +380,8 @@ impl AddressHistory {
         let is_suspect = |run: &FailureRun| {
             run.failures >= FAILURES_MIN && now.duration_since(run.first) >= CHECKED_AFTER && !run.has_expired(now)
         };
-        let is_due = now >= self.next_check && self.run.as_ref().is_some_and(is_suspect);
+        let is_stalled = self.stall.is_some_and(|stall| stall.is_suspect(now));
+        let is_due = now >= self.next_check && (is_stalled || self.run.as_ref().is_some_and(is_suspect));
         if is_due {
             self.next_check = MonotonicTime::NEVER;
         }
@@ -407,6 +392,11 @@ impl AddressHistory {
     /// worked are still failing. The streaks remain, because the check requests a different page than the clients do.
     pub fn checked(&mut self, now: MonotonicTime, has_passed: bool) {
         self.next_check = now.saturating_add(CHECK_PAUSE);
+        if has_passed {
+            self.stall = None;
+        } else if let Some(stall) = &mut self.stall {
+            stall.has_failed_check = true;
+        }
         let Some(run) = &mut self.run else { return };
         run.has_failed_check = !has_passed;
         if has_passed && run.last_regression.is_none_or(|last| now.duration_since(last) >= QUIET) {
@@ -423,29 +413,36 @@ impl AddressHistory {
 
     /// How long the client of the latest failure waited.
     #[must_use]
-    pub const fn last_wait(&self) -> Duration {
-        self.last_wait
+    pub fn last_wait(&self) -> Duration {
+        let is_stalled = self.stall.is_some_and(|stall| stall.has_failed_check);
+        if is_stalled { self.last_wait.max(DELAYED_AFTER) } else { self.last_wait }
     }
 
     /// Whether there are recent failures, however few.
     #[must_use]
     pub fn has_failures(&self, now: MonotonicTime) -> bool {
         self.run.as_ref().is_some_and(|run| !run.has_expired(now))
+            || self.stall.is_some_and(|stall| !stall.has_expired(now))
     }
 
     /// Forgets the failures, because the workload was stopped on purpose.
     pub const fn clear(&mut self) {
         self.run = None;
+        self.stall = None;
     }
 
     /// For how long and how the address has been failing, if it is.
     #[must_use]
     pub fn failing(&self, now: MonotonicTime) -> Option<(Duration, FailureSymptom)> {
+        self.failing_run(now).or_else(|| Some((self.stall?.outage(now)?, FailureSymptom::NoResponse)))
+    }
+
+    fn failing_run(&self, now: MonotonicTime) -> Option<(Duration, FailureSymptom)> {
         let run = self.run.as_ref().filter(|run| !run.has_expired(now))?;
         let confirmed = if run.has_failed_check { run.failures } else { run.conclusive };
         let is_confirmed = confirmed >= FAILURES_MIN && has_lasted(run.first, run.last, now);
         let streaks = run.pages.iter().flatten().map(|held| held.streak).chain(run.regressions);
-        let streaks = streaks.chain(run.hang.confirmed_streak());
+        let streaks = streaks.chain(run.hang.confirmed_streak()).chain(run.endpoint_errors.confirmed_streak());
         let outages = streaks.filter(|streak| streak.is_outage(now)).map(|streak| streak.first);
         let first = outages.chain(is_confirmed.then_some(run.first)).min()?;
         Some((now.duration_since(first), run.symptom))
@@ -465,14 +462,20 @@ mod tests {
     ///
     /// `h` is a hang on a new path each time, `H` is a 200 on such a path, `x` is a connection that is closed
     /// immediately on such a path, and `d` is a hang on a new file. `q` is a hang on one path with a new query.
+    ///
+    /// `e` is a 500 on a new path like those of `H`, and `r` is a 500 that repeats one such path. `P` and `p` are a 200
+    /// and a 500 on a script with a new query. `t` is a truncated response. `w` is a request that has been waiting for
+    /// 20 s, and `l` is a late 204 from a script.
     fn is_failing(script: &[(&str, usize, bool)]) -> bool {
         let shop = Digest::page("GET", "/cart");
         let probe = Digest::page("GET", "/.env");
         let mut history = AddressHistory::default();
         let mut now = MonotonicTime::ZERO;
-        for (steps, times, passes) in script {
+        for (part, (steps, times, passes)) in script.iter().enumerate() {
             for (index, step) in steps.repeat(*times).chars().enumerate() {
                 let began = now;
+                let unseen_page = Digest::page("GET", &format!("/item/{part}-{index}"));
+                let script_page = Digest::page("GET", &format!("/index.php?id={part}-{index}"));
                 let new_page = Digest::page("GET", &format!("/item/{index}"));
                 let new_file = Digest::page("GET", &format!("/{index}.php"));
                 let new_query = Digest::page("GET", &format!("/poll?after={index}"));
@@ -492,6 +495,16 @@ mod tests {
                     's' => history.responded(now, now, Digest::page("GET", &format!("/admin/{index}")), 500),
                     '?' => history.failed(now, now, shop, FailureSymptom::NoResponse),
                     'u' => history.failed(now, now, shop, FailureSymptom::Unreached),
+                    'e' => history.responded(now, now, unseen_page, 500),
+                    'r' => history.responded(now, now, Digest::page("GET", "/item/9999"), 500),
+                    'P' => history.responded(now, now, script_page, 200),
+                    'p' => history.responded(now, now, script_page, 500),
+                    't' => {
+                        history.responded(now, now, shop, 200);
+                        history.truncated(now, shop);
+                    }
+                    'w' => history.delayed(now),
+                    'l' => history.responded(MonotonicTime::ZERO, now, script_page, 204),
                     _ => {}
                 }
                 if history.starts_check(now) {
@@ -527,6 +540,12 @@ mod tests {
             ("the program keeps failing after its host is back", &[("u", 50, false), ("!", 27, false)]),
             ("the program alternates between errors and crashes", &[("!u", 15, false)]),
             ("clients have given up", &[("!", 27, false), (".", 200, false)]),
+            ("every page of an endpoint fails once", &[("H", 5, true), ("e", 27, true)]),
+            ("the same, and the front page is served", &[("H", 5, true), ("e/", 20, true)]),
+            ("every query of a script fails once", &[("P", 5, true), ("p", 27, true)]),
+            ("every response is truncated", &[("t", 27, true)]),
+            ("clients keep waiting", &[("ww", 1, false), (".", 15, false)]),
+            ("the same, and files are served", &[("wf", 9, false)]),
         ] {
             assert!(is_failing(script), "{what}");
         }
@@ -566,6 +585,18 @@ mod tests {
             ("a scanner's requests for files hang", &[("d/", 100, true)]),
             ("many pages no longer hang", &[("h/", 50, true), ("H", 1, true)]),
             ("no client for a long time", &[("!", 100, false), (".", 460, false)]),
+            ("a scanner tries paths that never worked", &[("HP", 5, true), ("s5", 100, true)]),
+            ("a client repeats a broken record", &[("H", 5, true), ("r/", 100, true)]),
+            ("a few broken records", &[("H", 5, true), ("e....", 9, true)]),
+            ("a scanner tries IDs while the endpoint works", &[("HeeeeeeeeeeeeeeH", 10, true)]),
+            ("an endpoint works again", &[("H", 5, true), ("e", 100, true), ("H", 1, true)]),
+            ("some responses are truncated", &[("t++", 50, true)]),
+            ("responses are complete again", &[("t", 100, true), ("+", 8, true)]),
+            ("long polls wait, and the check passes", &[("w", 100, true)]),
+            ("long polls return, and the check fails", &[("wwwwwwwwwwl", 10, false), ("ww", 1, false)]),
+            ("one slow request keeps the program busy", &[("w", 1, false), (".", 40, false)]),
+            ("waiting clients are served again", &[("w", 100, false), ("+", 1, false)]),
+            ("a hang ends without clients", &[("w", 100, false), (".", 2, true)]),
         ] {
             assert!(!is_failing(script), "{what}");
         }
