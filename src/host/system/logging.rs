@@ -1,5 +1,6 @@
 //! Sets up logging as text or JSON. Logs go to standard error or a file, which leaves standard output free for results.
 
+mod fields;
 mod output;
 mod recent;
 mod stderr;
@@ -19,7 +20,7 @@ use tracing_subscriber::{
     EnvFilter, Registry, fmt, fmt::writer::MakeWriterExt as _, layer::SubscriberExt, reload, util::SubscriberInitExt,
 };
 
-use self::output::Output;
+use self::{fields::TextFields, output::Output};
 pub use self::{
     recent::{RECENT_LOG_LINES_MAX, recent_lines},
     stderr::{is_stderr_writable, print_error},
@@ -62,7 +63,8 @@ pub fn start_in(log: &Log, file: Option<&Path>) -> Result<(), Failure> {
         LogFormat::Json => layers.with(fmt::layer().json().flatten_event(true).with_writer(writer)).try_init(),
         LogFormat::Human => {
             let colour = terminal && std::env::var_os("NO_COLOR").is_none_or(|no| no.is_empty());
-            layers.with(fmt::layer().with_ansi(colour).with_target(false).with_writer(writer)).try_init()
+            let text = fmt::layer().with_ansi(colour).with_target(false).fmt_fields(TextFields);
+            layers.with(text.with_writer(writer)).try_init()
         }
     };
     started.map_err(|error| Failure::failed("LOG_STARTED_TWICE", format!("could not start logging: {error}")))?;
