@@ -101,6 +101,9 @@ release_area() {
 release_simulation() {
     step 'simulation: 200 seeds'
     "$built/simulations" sweep 200
+    # Only the seeds above 200 have these faults.
+    step 'simulation: 30 seeds with broken pairs of nodes and changing path delays'
+    "$built/simulations" sweep 30 --first 201
     step 'simulation: seeds repeat in another process'
     "$built/simulations" meta 13
     "$built/simulations" meta 17
