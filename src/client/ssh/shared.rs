@@ -124,10 +124,17 @@ fn directory() -> Result<PathBuf, Failure> {
 
 #[cfg(test)]
 mod tests {
+    use std::io::Write as _;
+
     use super::*;
 
     #[test]
     fn only_an_explicit_keepalive_interval_counts_as_the_users_setting() {
+        if Command::new("ssh").arg("-V").output().is_err() {
+            assert!(env::var_os("POSTROAD_REQUIRE_ALL").is_none_or(|value| value != "1"), "ssh is missing");
+            writeln!(io::stderr(), "skipped the test of SSH keepalives: ssh is missing").unwrap();
+            return;
+        }
         let file = tempfile::NamedTempFile::new().unwrap();
         for (config, expected) in [("BatchMode yes\n", None), ("BatchMode yes\nServerAliveInterval 300\n", Some("300"))]
         {
