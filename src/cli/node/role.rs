@@ -65,7 +65,14 @@ impl Arguments {
         let progress = ProgressOutput::new(context.style, context.global.json);
         let request = RoleChange::new(role, self.advertise.clone());
         let report_wait = |what: &str| progress.line(format!("waiting for {what}"));
-        change(&context.client()?, &self.name, request, authority.as_ref(), &report_wait)
+        let mut output = change(&context.client()?, &self.name, request, authority.as_ref(), &report_wait)?;
+        if role == Role::Control {
+            // `alert set` configures only control nodes, and `status` cannot tell whether two nodes have the same URLs.
+            output.human.push_str(
+                "\nThe node's alert settings may be missing or outdated. If you use alerts, run: postroad alert set",
+            );
+        }
+        Ok(output)
     }
 }
 

@@ -39,16 +39,12 @@ struct Recipient<'a> {
     keys: Vec<&'static Key>,
 }
 
-fn shared_keys(references: &[Configuration], own: &Configuration, role: Role) -> Vec<&'static Key> {
+fn shared_keys(references: &[Configuration], own: &Configuration) -> Vec<&'static Key> {
     let is_shared = |key: &&'static Key| {
         let path = key.path();
         let Some(value) = references.first().and_then(|reference| reference.get(&path)) else { return false };
         let is_address_of_host = value.parse::<SocketAddr>().is_ok_and(|address| !address.ip().is_unspecified());
-        // `alert set` updates only control nodes. A copy on another node would become outdated, and would silently
-        // take effect if that node became a control node.
-        let is_needed = key.section != "alert" || role == Role::Control;
         SECTIONS.contains(&key.section)
-            && is_needed
             && !OWN_KEYS.contains(&path.as_str())
             && !is_address_of_host
             && own.get(&path).is_none()
@@ -84,7 +80,7 @@ impl<'a> SharedSettings<'a> {
             let peers = sources.iter().filter(|other| other.role == host.role || !has_peers);
             let mut references: Vec<Configuration> = peers.filter_map(|other| parse(other)).collect();
             let own = parse(host);
-            let keys = own.as_ref().map_or_default(|own| shared_keys(&references, own, host.role));
+            let keys = own.as_ref().map_or_default(|own| shared_keys(&references, own));
             let outdated = own.as_ref().map_or_default(|own| outdated_alert_keys(&references, own));
             if host.role == Role::Control && !outdated.is_empty() {
                 shared_settings.warnings.push(format!(
@@ -241,7 +237,7 @@ mod tests {
                       [domain]\nzone = \"nl\"\n[health]\ndns_addresses = \"192.0.2.1\"\n[log]\nformat = \"json\"\n";
         let references = [parse(&format!("{common}level = \"debug\"\n")), parse(common)];
         let own = parse("[log]\nformat = \"human\"\n");
-        let keys = shared_keys(&references, &own, Role::Control);
+        let keys = shared_keys(&references, &own);
         assert_eq!(
             keys.iter().map(|key| key.path()).collect::<Vec<_>>(),
             ["alert.webhook", "alert.begins_after_seconds"]
@@ -252,17 +248,6 @@ mod tests {
         assert_eq!(written.get("log.format").as_deref(), Some("human"));
         assert!(differing_alert_keys(&references).is_empty());
         assert_eq!(differing_alert_keys(&[written, parse("alert.begins_after_seconds = 5")]), ["alert.webhook"]);
-    }
-
-    #[test]
-    fn only_control_nodes_inherit_alert_settings() {
-        let references = [Configuration::parse(b"alert.webhook = 'https://a.test'\nlog.format = 'json'").unwrap()];
-        let own = Configuration::parse(b"").unwrap();
-        for (role, has_alerts) in [(Role::Control, true), (Role::Relay, false), (Role::Node, false)] {
-            let keys = shared_keys(&references, &own, role);
-            assert_eq!(keys.iter().any(|key| key.section == "alert"), has_alerts, "{role:?}");
-            assert!(keys.iter().any(|key| key.section == "log"), "{role:?}");
-        }
     }
 
     #[test]

@@ -70,8 +70,7 @@ fn alerts_are_set_up_with_one_command_and_reach_new_hosts() {
     let added = datacenter.run(LAPTOP, &format!("postroad node add root@lon-1 {UNATTENDED} 2>&1"));
     println!("{added}");
     assert!(!added.contains("hush"));
-    // A plain node sends no alerts, and `alert set` would not keep its copy of the URLs up to date.
-    assert!(!file_of("lon-1").contains("[alert]"));
+    assert!(file_of("lon-1").contains("/hush/hook") && !file_of("lon-1").contains("begins_after_seconds"));
     let keys_of = |server: &str| datacenter.run(server, "cat .ssh/authorized_keys");
     assert!(keys_of("lon-1").contains("postroad connect") && keys_of("lon-1") == keys_of("ams-1"));
 
