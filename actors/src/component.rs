@@ -9,8 +9,10 @@ use std::{
 };
 
 use postroad_cluster::{
+    capability::ClusterInfo as _,
     command::Action,
     control::releases::Release,
+    health::ingress::blocked_names,
     id::{Name, NodeId, Version},
     report::FleetReport,
     snapshot::ActiveSnapshot,
@@ -189,6 +191,12 @@ impl<'a> StatusInput<'a> {
                 || report.circuits.iter().any(|circuit| circuit.peer == node && circuit.relay.is_some())
         };
         self.is_silent(node) && !self.reports.values().any(reaches)
+    }
+
+    /// The host names whose ingress addresses are all unreachable, although probers reach another ingress.
+    pub(crate) fn blocked_host_names(&self) -> BTreeSet<String> {
+        let Some(state) = &self.agreed else { return BTreeSet::new() };
+        blocked_names(&state.health.ingress, &state.ingress_names()).into_iter().map(str::to_owned).collect()
     }
 
     /// Whether a node reaches a relay. It counts as reached unless the node reports a failure.

@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, net::IpAddr, time::Duration};
 use postroad_api::status::health::IngressName;
 use postroad_cluster::{
     capability::{ClusterInfo as _, IngressNames},
-    health::ingress::{AddressState, listed, publisher::Publisher},
+    health::ingress::{AddressState, listed, publisher::Publisher, unreached},
     id::NodeId,
     limits::REASON_BYTES_MAX,
     printable::shortened,
@@ -81,9 +81,10 @@ pub(super) fn find_problems(input: &StatusInput<'_>, collector: &mut ProblemColl
             let kind = immediate(Severity::AtRisk, "DNS_INCOMPLETE").after(FIRST_VERDICT_TIMEOUT);
             collector.add(kind, format!("ingress {node}"), message, hint);
         }
-        let unreached = unreached(state, &names, *id);
+        let unreached = unreached(&state.health.ingress, &names, *id);
         if !unreached.is_empty() {
-            let message = format!("other nodes cannot reach the ingress of {node} at {}", some(unreached));
+            let addresses = some(unreached.iter().map(ToString::to_string));
+            let message = format!("other nodes cannot reach the ingress of {node} at {addresses}");
             let hint = format!("Check its firewall and health.dns_addresses. {}", advice.unwrap_or_default());
             let kind = immediate(Severity::Degraded, "SERVER_UNREACHABLE").after(FIRST_VERDICT_TIMEOUT);
             collector.add(kind, format!("ingress {node}"), message, hint.trim_end_matches(['.', ' ']));
@@ -135,26 +136,4 @@ fn removal_advice(state: &ClusterState, names: &IngressNames, id: NodeId, node: 
     let own: Vec<String> = ips(state, id).iter().map(ToString::to_string).collect();
     let target = if own.is_empty() { node.to_owned() } else { own.join(" or ") };
     Some(format!("If you manage DNS manually, remove the records for {shared} that point to {target}."))
-}
-
-/// Returns the node's addresses that were removed from a name because probers cannot reach them. If probers reach no
-/// ingress at all, a firewall probably admits only a CDN, which is not a problem.
-fn unreached(state: &ClusterState, names: &IngressNames, id: NodeId) -> Vec<String> {
-    let nodes = &state.health.ingress;
-    let mut found = Vec::new();
-    let Some(node) = nodes.get(&id) else { return found };
-    for (address, verdict) in &node.addresses {
-        if *verdict != AddressState::Unreached {
-            continue;
-        }
-        let mut own = names.values().filter(|serving| {
-            serving.get(&id).is_some_and(|ingress| !ingress.is_drained && node.is_used_by(*ingress, *address))
-        });
-        let mut verdicts = nodes.values().flat_map(|node| node.addresses.values());
-        let is_any_reached = verdicts.any(|other| *other == AddressState::Reached);
-        if is_any_reached && own.any(|serving| !listed(nodes, serving).contains(&address.ip())) {
-            found.push(address.to_string());
-        }
-    }
-    found
 }

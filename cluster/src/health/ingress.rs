@@ -166,6 +166,43 @@ pub fn listed(nodes: &DnsNodes, serving: &BTreeMap<NodeId, NameIngress>) -> BTre
     candidates.into_iter().map(|(_, _, ip)| ip).take(NAME_ADDRESSES_MAX).collect_set()
 }
 
+/// Returns the node's addresses that were removed from a name because probers cannot reach them. If probers reach no
+/// ingress at all, a firewall probably admits only a CDN, which is not a problem.
+#[doc(hidden)]
+#[must_use]
+pub fn unreached(nodes: &DnsNodes, names: &IngressNames, id: NodeId) -> Vec<SocketAddr> {
+    let mut found = Vec::new();
+    let Some(node) = nodes.get(&id) else { return found };
+    for (address, verdict) in &node.addresses {
+        if *verdict != AddressState::Unreached {
+            continue;
+        }
+        let mut own = names.values().filter(|serving| {
+            serving.get(&id).is_some_and(|ingress| !ingress.is_drained && node.is_used_by(*ingress, *address))
+        });
+        let mut verdicts = nodes.values().flat_map(|node| node.addresses.values());
+        let is_any_reached = verdicts.any(|other| *other == AddressState::Reached);
+        if is_any_reached && own.any(|serving| !listed(nodes, serving).contains(&address.ip())) {
+            found.push(*address);
+        }
+    }
+    found
+}
+
+/// Returns the names that clients cannot reach, because all of their addresses are [`unreached`].
+#[doc(hidden)]
+#[must_use]
+pub fn blocked_names<'a>(nodes: &DnsNodes, names: &'a IngressNames) -> BTreeSet<&'a str> {
+    let blocked: BTreeMap<NodeId, Vec<SocketAddr>> =
+        nodes.keys().map(|id| (*id, unreached(nodes, names, *id))).collect_map();
+    let is_blocked = |(id, ingress): (&NodeId, &NameIngress)| {
+        let Some(node) = nodes.get(id) else { return false };
+        let mut used = node.addresses.keys().filter(|address| node.is_used_by(*ingress, **address)).peekable();
+        used.peek().is_some() && used.all(|address| blocked[id].contains(address))
+    };
+    names.iter().filter(|(_, serving)| serving.iter().all(is_blocked)).map(|(name, _)| name.as_str()).collect_set()
+}
+
 fn lists(nodes: &DnsNodes, names: &IngressNames) -> NameLists {
     let lists = names.iter().map(|(name, serving)| (name.clone(), listed(nodes, serving)));
     lists.filter(|(_, addresses)| !addresses.is_empty()).collect_map()
@@ -233,6 +270,22 @@ mod tests {
             let serving = (0..3).map(|id| (NodeId(id), ingress(id))).collect_map();
             let expected = expected.into_iter().map(|at: usize| ips[at].parse::<IpAddr>().unwrap()).collect_set();
             assert_eq!(listed(&nodes, &serving), expected, "{states:?} {drained:?}");
+        }
+    }
+
+    #[test]
+    fn name_is_blocked_if_its_only_ingress_is_unreached_while_another_is_reached() {
+        let serving = |ids: &[u64]| ids.iter().map(|id| (NodeId(*id), NameIngress::default())).collect_map();
+        let names = [("shared.test".to_owned(), serving(&[1, 2])), ("solo.test".to_owned(), serving(&[2]))].into();
+        for (first, second, expected) in [
+            (Reached, Unreached, vec!["solo.test"]),
+            (Reached, Reached, vec![]),
+            (Unreached, Reached, vec![]),
+            // The firewalls may admit only a CDN.
+            (Unreached, Unreached, vec![]),
+        ] {
+            let nodes = [(NodeId(1), node("192.0.2.1", first)), (NodeId(2), node("192.0.2.2", second))].into();
+            assert_eq!(Vec::from_iter(blocked_names(&nodes, &names)), expected, "{first:?} {second:?}");
         }
     }
 

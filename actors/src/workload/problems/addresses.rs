@@ -1,7 +1,10 @@
-//! Detects outages that a workload's state does not show: its only host is gone, all nodes that serve its URL are down,
-//! or an address keeps failing for its clients.
+//! Detects outages that a workload's state does not show: its only host is gone, all nodes that serve its URL are down
+//! or blocked, or an address keeps failing for its clients.
 
-use std::{collections::BTreeMap, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
 
 use postroad_cluster::{
     id::{Name, NodeId},
@@ -22,6 +25,9 @@ use crate::{
 };
 
 const CODE: &str = "ADDRESS_FAILING";
+
+/// How long an ingress must be unreachable to count as blocked. A new or rebooted host is reached within this time.
+const BLOCKED_AFTER: Duration = Duration::from_secs(30);
 
 /// The nodes on which an address of one workload or link is failing.
 type Failures<'a> = Vec<(NodeId, &'a FailingAddress)>;
@@ -45,6 +51,7 @@ pub(in crate::workload) fn find(
             }
         }
     }
+    let blocked = input.blocked_host_names();
     for workload in workloads {
         let Some(record) = state.workloads.workloads.get(&workload.name) else { continue };
         match workload.state {
@@ -56,6 +63,8 @@ pub(in crate::workload) fn find(
                     lost_ingress(&workload.name, url, node, input, collector);
                 } else if let Some(failures) = workload_failures.get(&workload.name) {
                     failing_workload(workload, record, failures, input, collector);
+                } else if let Some((url, node)) = blocked_url(record, &blocked) {
+                    blocked_ingress(&workload.name, &url, node, input, collector);
                 }
             }
             WorkloadState::Down | WorkloadState::Stopping | WorkloadState::Stopped => {}
@@ -135,6 +144,38 @@ fn lost_ingress(name: &Name, url: &str, node: NodeId, input: &StatusInput<'_>, c
          {name} --from NODE={url}"
     );
     collector.add(input.silence(node, Severity::Failing, CODE), format!("workload {name}"), message, hint);
+}
+
+/// A URL with one of the `blocked` host names, and a node that serves it.
+fn blocked_url(record: &WorkloadRecord, blocked: &BTreeSet<String>) -> Option<(String, NodeId)> {
+    if blocked.is_empty() {
+        return None;
+    }
+    record.spec.consumers.iter().find_map(|(node, text)| {
+        let addresses = HttpAddresses::new(text)?.parse_each().ok()?;
+        let is_blocked = |address: &&HttpAddress| address.host.as_deref().is_some_and(|host| blocked.contains(host));
+        Some((addresses.iter().find(is_blocked)?.url(), *node))
+    })
+}
+
+fn blocked_ingress(
+    name: &Name,
+    url: &str,
+    node: NodeId,
+    input: &StatusInput<'_>,
+    collector: &mut ProblemCollector<'_>,
+) {
+    let host = input.name(node);
+    let message = format!(
+        "workload {name} is down at {url}: other nodes cannot reach the ingress of {host}, and no reachable node \
+         serves that URL"
+    );
+    let hint = format!(
+        "Check the firewall of {host}, or serve the URL from another node and point DNS there: postroad workload set \
+         {name} --from NODE={url}"
+    );
+    let kind = immediate(Severity::Failing, CODE).after(BLOCKED_AFTER);
+    collector.add(kind, format!("workload {name}"), message, hint);
 }
 
 fn failing_workload(
