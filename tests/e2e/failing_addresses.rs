@@ -39,8 +39,10 @@ class Site(http.server.BaseHTTPRequestHandler):
         if fault == 'hung.test':
             time.sleep(600)
         self.send_response(500 if fault == 'api.test' and self.path != '/' else 200)
-        self.send_header('Content-Length', '1000' if fault == 'cut.test' else '0')
+        self.send_header('Content-Length', '1000' if fault in ('cut.test', 'stalled.test') else '0')
         self.end_headers()
+        if fault == 'stalled.test':
+            time.sleep(30)
     do_HEAD = do_GET
 http.server.ThreadingHTTPServer(('127.0.0.1', int(os.environ['PORT'])), Site).serve_forever()
 ";
@@ -113,7 +115,7 @@ fn unique_urls_truncated_bodies_and_waiting_clients_are_reported() {
     hosts.configure(0, &format!("[workload]\nrun = \"on\"\n[http]\nlisten = \"127.0.0.1:{http}\"\n"));
     hosts.signal(0, Signal::TERM);
     hosts.start(0);
-    let names = ["api", "cut", "hung"];
+    let names = ["api", "cut", "hung", "stalled"];
     for name in names {
         let port = free_port();
         let options = format!("--port {port} --env PORT={port} --from ams-1=http://{name}.test --prove-after 1");
@@ -126,15 +128,19 @@ fn unique_urls_truncated_bodies_and_waiting_clients_are_reported() {
 
     fs::write(hosts.path("broken"), "").unwrap();
     let waiting = [request(http, "hung.test", "/cart"), request(http, "hung.test", "/cart")];
+    let mut stalled = Vec::new();
     let began = Instant::now();
     for order in 10.. {
+        // Each of these clients gives up after eight seconds.
+        stalled.push((Instant::now(), request(http, "stalled.test", "/cart")));
+        stalled.retain(|(sent, _)| sent.elapsed() < Duration::from_secs(8));
         assert_eq!(get(http, "api.test", &format!("/orders/{order}")), "500");
         // The ingress may reset the connection.
         drop(request(http, "cut.test", "/cart").read_to_end(&mut Vec::new()));
         let status = hosts.until(0, "status", |_| true);
         let mut failing = subjects(&status, "ADDRESS_FAILING");
         failing.sort_unstable();
-        if failing == ["workload api", "workload cut", "workload hung"] {
+        if failing == ["workload api", "workload cut", "workload hung", "workload stalled"] {
             break;
         }
         assert!(began.elapsed() < Duration::from_mins(3), "only these are reported: {failing:?}");

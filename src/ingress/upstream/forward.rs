@@ -3,14 +3,13 @@
 //!
 //! Every client connection reserves space for a request's future, so the HTTP/2 futures are boxed.
 
-use std::{mem, sync::Arc, time::Duration};
+use std::{sync::Arc, time::Duration};
 
 use bytes::Bytes;
-use http_body_util::BodyExt as _;
 use hyper::{Response, StatusCode, body::Body as _, header, http::request::Parts};
 use postroad_actors::{
     start::NodeHandle,
-    workload::routing::forward::{self, Connection, Failure, HttpRoute, Request, WatchedRequest},
+    workload::routing::forward::{self, Connection, Failure, HttpRoute, Request},
 };
 use postroad_cluster::{
     id::NodeId,
@@ -24,17 +23,13 @@ use tokio::time::sleep;
 
 use super::{
     collection::BufferPolicy,
-    exchange::{Content, ContentError, Unanswered},
+    exchange::{Content, Unanswered},
     http1, http2, socket_io,
     spool::SpoolBudget,
     upload::Upload,
+    watched_body::watch_body,
 };
-use crate::{
-    downstream::body::{BodyError, RequestBody},
-    grpc,
-    interim::Interims,
-    pages::ErrorPages,
-};
+use crate::{downstream::body::RequestBody, grpc, interim::Interims, pages::ErrorPages};
 
 /// Passes requests to replicas.
 pub(crate) struct Forwarder {
@@ -159,22 +154,4 @@ impl Forwarder {
         };
         Ok((response.status().as_u16(), response))
     }
-}
-
-/// Makes a successful response count as a failure if the replica does not send its complete body. A body without a
-/// `Content-Length` is not watched, because some programs routinely end a stream by closing the connection.
-fn watch_body(response: &mut Response<Content>, watched: &WatchedRequest<'_>) {
-    let is_streaming = matches!(response.body(), Content::Streaming(_));
-    if !is_streaming || !response.status().is_success() || !response.headers().contains_key(header::CONTENT_LENGTH) {
-        return;
-    }
-    let record_truncation = watched.truncation_recorder();
-    let body = mem::take(response.body_mut()).map_err(move |error: ContentError| {
-        // A `BodyError` is the client's fault.
-        if !error.is::<BodyError>() {
-            record_truncation();
-        }
-        error
-    });
-    *response.body_mut() = Content::Streaming(Box::pin(body));
 }

@@ -48,10 +48,10 @@ impl<'a> WatchedRequest<'a> {
         self.if_abandoned = FailureSymptom::NoResponse;
     }
 
-    /// Returns a function that records that the replica's response was truncated. It outlives this guard, because the
-    /// body is sent later.
+    /// Returns a function that records that the replica's response was truncated or stalled. It outlives this guard,
+    /// because the body is sent later.
     #[doc(hidden)]
-    pub fn truncation_recorder(&self) -> impl Fn() + Send + use<> {
+    pub fn truncation_recorder(&self) -> impl Fn() + Send + Unpin + use<> {
         let routing = Arc::clone(self.routing);
         let key = self.key;
         let page = self.page;
