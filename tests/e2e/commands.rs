@@ -295,10 +295,10 @@ fn short_flows(hosts: &Hosts, listen: SocketAddr) {
     for _ in 0..ROUNDS {
         flows(4_000);
         let after = [0, 1, 2, 3].map(pages);
+        println!("{before:?} pages, then {after:?}");
         if before.into_iter().zip(after).all(|(before, after)| after * 10 <= before * 11) {
             return;
         }
-        println!("{before:?} pages, then {after:?}");
         before = after;
     }
     panic!("memory grew by more than 10 % in each of {ROUNDS} rounds");

@@ -19,6 +19,7 @@
 //! - `local`: flows whose target is on this host, with shared state in `local_table`
 //! - `refusal_log`: logs rejected connections
 //! - `stream`: wraps both halves of a stream and its first frame
+//! - `revocable_waker`: keeps a canceled wait on a stream from leaking its task
 //! - [`link_test`]: measures the path between two nodes, without the target
 //! - [`load_test`]: measures a relay's throughput
 
@@ -43,6 +44,7 @@ pub(super) mod local;
 mod local_table;
 mod opening;
 mod refusal_log;
+mod revocable_waker;
 mod routed;
 mod stream;
 pub mod target;

@@ -17,6 +17,8 @@ use postroad_transport::{
     flow::{Receiver, Sender},
 };
 
+use super::revocable_waker::with_revocable_waker;
+
 /// Both halves of a stream. Dropping this resets the stream, whereas quinn would finish it as if all data had been
 /// sent.
 pub(super) struct Stream(Option<(Sender, Receiver)>);
@@ -199,7 +201,7 @@ impl Stream {
     /// Completes when the consumer withdraws its tunnel.
     pub(super) async fn withdrawn(&mut self) {
         if let Some((_, receive)) = self.halves()
-            && let Ok(Some(code)) = receive.received_reset().await
+            && let Ok(Some(code)) = with_revocable_waker(receive.received_reset()).await
             && is_withdrawn(code.into_inner())
         {
             return;
