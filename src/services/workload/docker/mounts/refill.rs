@@ -127,7 +127,10 @@ pub(super) fn deploy(lasting: &PersistentDirectory, path: &Path, packed: &[u8], 
         if let Some(existing) = existing {
             keep_version(lasting, path, current, &existing)?;
             // Saving the first version under its fingerprint too records that it has only deployed files.
-            if let Some(placed) = copy.placed.as_deref().filter(|_| current == FIRST && copy.is_untouched()) {
+            if current == FIRST
+                && copy.is_untouched()
+                && let Some(placed) = &copy.placed
+            {
                 keep_version(lasting, path, placed, &existing)?;
             }
         }
