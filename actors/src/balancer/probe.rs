@@ -23,7 +23,7 @@ pub trait DatabaseProbe: Send + Sync + 'static {
     fn probe(&self, address: SocketAddr) -> ProbeFuture<'_>;
 
     /// Queries the Patroni agent of the node at `address` for the leader lock. Returns `None` if Patroni is not
-    /// configured.
+    /// configured, or if this host has no free port or file descriptor for the query.
     fn leader_lock(&self, _address: SocketAddr) -> LockFuture<'_> {
         Box::pin(ready(None))
     }

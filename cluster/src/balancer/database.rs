@@ -441,8 +441,11 @@ impl Behavior for DatabaseBalancer {
             }
             Event::Probed { node, listed, outcome, lock } => {
                 if self.listed.get(&node) == Some(&listed) {
-                    if let (Some(evidence), Some(lock)) = (self.evidence.get_mut(&node), lock) {
-                        evidence.lock.update(lock);
+                    if let Some(evidence) = self.evidence.get_mut(&node) {
+                        match lock {
+                            Some(lock) => evidence.lock.update(lock),
+                            None => evidence.lock.is_outdated |= self.settings.leader_lock && outcome.is_ok(),
+                        }
                     }
                     let was_starting = !self.unheard.is_empty();
                     self.on_probe_result(now, &node, *outcome);

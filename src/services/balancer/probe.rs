@@ -11,6 +11,7 @@
 //! | Probe settings | `probe/settings.rs` |
 //! | TCP, TLS and the database drivers | `probe/connect.rs`, `probe/tls.rs`, `probe/session.rs` |
 //! | The MySQL login | `probe/mysql_login.rs` |
+//! | Reading the password | `probe/password.rs` |
 //! | Backoff after a rejected login | `probe/refusal.rs` |
 //! | Detecting a busy node | `probe/busy.rs` |
 
@@ -20,6 +21,7 @@ pub mod custom;
 mod gtids;
 mod mariadb;
 mod mysql_login;
+mod password;
 mod patroni;
 mod postgres;
 mod primary_log;
@@ -47,6 +49,7 @@ use postroad_runtime::locks::lock;
 
 use self::{
     busy::{Attempt, Queued},
+    password::PasswordReader,
     primary_log::PrimaryLog,
     refusal::{Login, Refusal},
     session::Session,
@@ -58,12 +61,14 @@ use self::{
 pub struct SystemProbes {
     settings: Arc<Mutex<Arc<ProbeSettings>>>,
     primary_log: Arc<PrimaryLog>,
+    password: Arc<PasswordReader>,
 }
 
 impl SystemProbes {
     /// Creates probes with these `settings`.
     pub fn new(settings: ProbeSettings) -> Self {
-        Self { settings: Arc::new(Mutex::new(Arc::new(settings))), primary_log: Arc::default() }
+        let settings = Arc::new(Mutex::new(Arc::new(settings)));
+        Self { settings, primary_log: Arc::default(), password: Arc::default() }
     }
 
     /// Sets the password for new connections, and returns whether it changed. Nodes that rejected a login are retried
@@ -127,7 +132,9 @@ struct IdleConnection {
 impl DatabaseProbe for QueueingProbe {
     fn probe(&self, address: SocketAddr) -> ProbeFuture<'_> {
         Box::pin(async move {
-            let login = Login::new(address, self.probe.probes.settings());
+            let settings = self.probe.probes.settings();
+            let password = self.probe.probes.password.read(&settings.password).await;
+            let login = Login { address, settings, password };
             let active_rejection =
                 lock(&self.probe.refusal).as_ref().and_then(|refusal| refusal.active_rejection(&login, Instant::now()));
             let may_log_in = active_rejection.as_ref().is_none_or(|refused| refused.cause.affects_applications());
@@ -154,7 +161,7 @@ impl DatabaseProbe for QueueingProbe {
         Box::pin(async move {
             let settings = self.probe.probes.settings();
             let patroni = settings.patroni.as_ref()?;
-            Some(patroni::leader_lock(patroni, settings.source, address.ip(), &self.probe.has_patroni_tls).await)
+            patroni::leader_lock(patroni, settings.source, address.ip(), &self.probe.has_patroni_tls).await
         })
     }
 }
@@ -286,7 +293,8 @@ mod tests {
         // Binding a foreign address fails with the same error as connecting without a free port.
         let unusable = ProbeSettings { source: Some([203, 0, 113, 9].into()), ..settings.clone() };
         let settings = Arc::new(settings);
-        let session = Session::open(&Login::new(address, Arc::clone(&settings))).await.unwrap();
+        let login = |settings| Login { address, settings, password: Ok(None) };
+        let session = Session::open(&login(Arc::clone(&settings))).await.unwrap();
         let probe = SystemProbe {
             node: "db-1".to_owned(),
             probes: SystemProbes::new(unusable.clone()),
@@ -294,7 +302,7 @@ mod tests {
             refusal: Mutex::new(None),
             has_patroni_tls: AtomicBool::new(false),
         };
-        let failure = probe.run(Login::new(address, Arc::new(unusable)), None).await.unwrap_err();
+        let failure = probe.run(login(Arc::new(unusable)), None).await.unwrap_err();
         assert_eq!(failure.cause, ProbeErrorKind::Connection, "{failure}");
         assert_eq!(server.await.unwrap(), b'Q');
     }

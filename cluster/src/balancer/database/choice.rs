@@ -345,8 +345,14 @@ impl<'a> ChoiceInput<'a> {
         let mut holders = Vec::new();
         let mut others = Vec::new();
         for (node, answer) in writable {
-            let lock = self.nodes.get(*node).map(|evidence| evidence.lock.check(self.settings.unhealthy_after));
-            match lock {
+            let lock = self.nodes.get(*node).map(|evidence| &evidence.lock);
+            // A second writable node suggests that the lock has moved since the last query.
+            let may_have_moved = writable.len() > 1 && lock.is_some_and(|lock| lock.is_outdated);
+            match lock.map(|lock| lock.check(self.settings.unhealthy_after)) {
+                _ if may_have_moved => {
+                    let why = "this host has no free port or file descriptor to query its Patroni";
+                    others.push(((*node).clone(), why.to_owned()));
+                }
                 Some(Err(why)) => others.push(((*node).clone(), why)),
                 _ => holders.push((*node, *answer)),
             }

@@ -312,18 +312,22 @@ pub struct LockEvidence {
     /// Whether the node had the `noloadbalance` tag in its agent's last response.
     #[serde(default, with = "Since::<2>")]
     pub(super) no_load_balance: bool,
+    /// Whether the balancer's host could not send the last query, although the database responded.
+    #[serde(default, with = "Since::<5>")]
+    pub(super) is_outdated: bool,
 }
 
 impl LockEvidence {
     /// Records the agent's latest response. An agent that was down must first find out whether it still holds the lock,
     /// so its "not held" counts only as one more miss.
     pub fn update(&mut self, lock: LeaderLock) {
+        self.is_outdated = false;
         let no_load_balance = lock == LeaderLock::NoLoadBalance;
         match lock {
             LeaderLock::Held => *self = Self { held: true, ..Self::default() },
             LeaderLock::NotHeld | LeaderLock::NoLoadBalance => {
                 let (held, missed) = if self.missed == 0 { (false, 0) } else { (self.held, self.missed + 1) };
-                *self = Self { held, missed, why: None, no_load_balance };
+                *self = Self { held, missed, why: None, no_load_balance, is_outdated: false };
             }
             LeaderLock::Unknown { why } => {
                 self.missed += 1;

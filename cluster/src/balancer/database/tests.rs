@@ -313,6 +313,19 @@ fn epochs_from_other_balancers_count_only_while_the_node_is_unreachable() {
     assert!(balancer.memory.nodes.values().all(|kept| kept.epoch_max == 1), "the reported epoch must not be persisted");
 }
 
+#[test]
+fn lock_that_cannot_be_queried_is_trusted_until_a_second_node_is_writable() {
+    let mut balancer = with(Settings { leader_lock: true, ..Settings::default() }, &NODES);
+    probed_with(&mut balancer, 0, "a", primary("a", 1), Some(LeaderLock::Held));
+    for ms in 1..10 {
+        assert_eq!(closed(&probed_with(&mut balancer, ms, "a", primary("a", 1), None)), None);
+    }
+    assert_eq!(write(&balancer), Ok("a"));
+    assert_eq!(closed(&probed_with(&mut balancer, 10, "b", primary("b", 2), None)), Some(None));
+    probed_with(&mut balancer, 20, "b", primary("b", 2), Some(LeaderLock::Held));
+    assert_eq!(write(&balancer), Ok("b"));
+}
+
 // Patroni's leader lock decides which node receives writes. If the primary's agent dies, another node may soon be
 // elected while the old primary still accepts writes.
 #[test]

@@ -8,7 +8,7 @@ use postroad_cluster::balancer::{
     limits::LOGIN_PAUSE,
 };
 
-use super::settings::{Password, ProbeSettings};
+use super::settings::ProbeSettings;
 
 /// Where and how a probe would log in.
 #[derive(Clone)]
@@ -20,17 +20,6 @@ pub(super) struct Login {
 }
 
 impl Login {
-    pub(super) fn new(address: SocketAddr, settings: Arc<ProbeSettings>) -> Self {
-        let password = match &settings.password {
-            Password::None => Ok(None),
-            Password::Text(text) => Ok(Some(text.clone())),
-            Password::File(path) => postroad_host::input::read_secret(path)
-                .map(Some)
-                .map_err(|error| format!("{}: {error}", path.display())),
-        };
-        Self { address, settings, password }
-    }
-
     fn is_same(&self, other: &Self) -> bool {
         self.address == other.address && Arc::ptr_eq(&self.settings, &other.settings) && self.password == other.password
     }
@@ -80,7 +69,8 @@ mod tests {
     fn rejected_logins_back_off_until_credentials_change() {
         let text = "[proxy]\nrw = '127.0.0.1:1'\n[monitor]\nuser = 'a'";
         let settings = parse(Path::new("proxy.toml"), text, NodeSource::Either, None).unwrap().probe;
-        let login = Login::new("10.0.0.1:3306".parse().unwrap(), Arc::new(settings));
+        let login =
+            Login { address: "10.0.0.1:3306".parse().unwrap(), settings: Arc::new(settings), password: Ok(None) };
         let started = Instant::now();
         let wrong = ProbeError::new(ProbeErrorKind::Authentication, "");
         let mut refusal: Option<Refusal> = None;
