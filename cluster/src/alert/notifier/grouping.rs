@@ -120,10 +120,11 @@ fn would_hide(open: &OpenAlert, problem: &Problem) -> bool {
     let consequences = &open.problem.consequences;
     let is_listed =
         consequences.worst.iter().any(|listed| is_same(listed, problem) && listed.severity == Severity::Failing);
-    // An alert with many consequences lists the worst and only counts the others. It cannot have counted an outage
-    // if it had room for a less severe problem. The start time does not show this, because a failing address is
-    // detected a minute after it starts.
-    let is_counted = consequences.count as usize > consequences.worst.len()
+    // An alert with many consequences lists the worst and only counts the others. That is enough for a link that is
+    // down, but a failing address or workload must be named. The alert cannot have counted an outage if it had room for
+    // a less severe problem.
+    let is_counted = problem.code == "LINK_DOWN"
+        && consequences.count as usize > consequences.worst.len()
         && consequences.worst.iter().all(|listed| listed.severity == Severity::Failing)
         && open.notified.is_none_or(|(at, _)| problem.since <= at);
     !is_listed && !is_counted

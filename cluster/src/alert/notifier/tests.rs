@@ -456,6 +456,29 @@ fn outage_is_reported_if_it_is_detected_after_an_alert_with_many_minor_consequen
 }
 
 #[test]
+fn workload_is_named_even_if_the_alert_for_its_cause_is_full_of_outages() {
+    let node = problem("NODE", Severity::Degraded);
+    let link = |number| Problem { subject: format!("link l{number}"), ..problem("LINK_DOWN", Severity::Failing) };
+    for (code, is_detected_late) in [("ADDRESS_FAILING", true), ("ADDRESS_FAILING", false), ("WORKLOAD_DOWN", false)] {
+        // It starts together with the others.
+        let shop = Problem { subject: "workload shop".into(), ..problem(code, Severity::Failing) };
+        let mut all: Vec<Problem> = (0..20).map(link).chain([shop]).collect();
+        let mut leader = Fixture::new(&[Integration::Webhook]);
+        for consequence in &all {
+            leader.explain(consequence, Some(&node));
+        }
+        all.insert(0, node.clone());
+        leader.observe(40, &all[..all.len() - usize::from(is_detected_late)]);
+        assert_eq!(leader.arrived(), [(AlertKind::Begin, 1, vec!["NODE".into()])], "{code}");
+        leader.observe(600, &all);
+        let alerts = leader.records.open.values().map(|open| &open.problem);
+        let listed = leader.records.open[&node.key()].problem.consequences.worst.iter().map(|listed| &listed.subject);
+        let named = alerts.map(|problem| &problem.subject).chain(listed).filter(|subject| *subject == "workload shop");
+        assert_eq!(named.count(), 1, "{code}, detected late: {is_detected_late}");
+    }
+}
+
+#[test]
 fn cleared_alert_stays_cleared_while_its_subject_has_another_problem() {
     let address = problem("ADDRESS", Severity::Failing);
     let down = Problem { code: "DOWN".into(), ..address.clone() };
