@@ -24,6 +24,8 @@ use postroad_cluster::alert::message::Integration;
 use postroad_core::collect::Collect;
 use postroad_host::{config::alert::Alert, output::errors::Failure};
 
+#[doc(hidden)]
+pub use self::smtp::check_mail_server;
 use self::{endpoint::Endpoint, errors::not_configured, mail::Mailer, webhook::Webhook};
 
 /// Delivers alerts through the integrations that are configured on this host.

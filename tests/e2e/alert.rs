@@ -364,6 +364,22 @@ async fn email_is_delivered_to_a_server_that_rejects_a_loopback_greeting() {
 }
 
 #[test]
+fn mail_password_with_a_slash_is_reported_and_does_not_stop_the_node() {
+    let mail = Server::start(|stream| receive_mail_unless(stream, |_| None));
+    let mut hosts = Hosts::new(1);
+    // The user name and the start of the password look like the address of the test's server.
+    let server = format!("mail_server = \"smtp://127.0.0.1:{}/hush@mail.example.com\"", mail.port);
+    hosts.configure(0, &format!("[alert]\nmail_to = \"a@example.com\"\nmail_from = \"b@example.com\"\n{server}\n"));
+    hosts.init_cluster();
+    for (command, exit) in [("alert test", 1), ("config check", 0)] {
+        let output = hosts.cli(0, command);
+        assert_eq!(output.exit, exit, "{output:?}");
+        assert!(output.text.contains("%2F") && !output.text.contains("hush"), "{output:?}");
+    }
+    assert_eq!(mail.got(), Vec::<String>::new());
+}
+
+#[test]
 fn urls_are_handled_like_curl_and_each_service_gets_its_format() {
     let web = Server::start(|stream| {
         answer(stream, |request| if request.line.starts_with("GET") { "200 OK|OK (not found)" } else { "200 OK" })

@@ -22,7 +22,12 @@ use postroad_host::{
         disk::{DataDirectory, DiskError},
     },
 };
-use postroad_services::{alert::SystemAlertSender, balancer::configs::BalancerConfigs, health::dns, ingress, media};
+use postroad_services::{
+    alert::{SystemAlertSender, check_mail_server},
+    balancer::configs::BalancerConfigs,
+    health::dns,
+    ingress, media,
+};
 use postroad_trust::certificate_ends;
 
 /// Runs all checks and returns the warnings.
@@ -60,6 +65,9 @@ pub(in crate::cli) fn check(loaded: &Loaded) -> Result<Vec<String>, Failure> {
         return Err(Failure { message, ..failures.swap_remove(0) }.hint(hint));
     }
     warnings.extend(expired_certificates(config));
+    if let Some(Err(failure)) = config.alert.mail_server.as_deref().map(check_mail_server) {
+        warnings.push(failure.message);
+    }
     if config.workload.engine.is_some() && !config.workload.run {
         warnings.push("workload.engine has no effect while workload.run is off".to_owned());
     }

@@ -15,7 +15,10 @@ use lettre::{
 };
 use percent_encoding::percent_decode_str;
 use postroad_cluster::alert::{limits::DELIVERY_TIMEOUT, message::DeliveryError};
-use postroad_host::{output::errors::Failure, system::dial};
+use postroad_host::{
+    output::errors::Failure,
+    system::{dial, web::Url},
+};
 use tokio::time::{Instant, timeout, timeout_at};
 
 use super::{
@@ -31,12 +34,17 @@ const QUIT_TIMEOUT: Duration = Duration::from_millis(500);
 
 const KEY: &str = "mail_server";
 
+const UNESCAPED_LOGIN: &str =
+    "its user name or password has an unescaped character; write / as %2F, ? as %3F and # as %23";
+
 pub(super) struct Server {
     /// `host:port`.
     address: String,
     encryption: Encryption,
     greeting: ClientId,
     credentials: Option<Credentials>,
+    /// If set, `address` and `greeting` contain parts of the login, so they must not be used or displayed.
+    has_unescaped_login: bool,
 }
 
 enum Encryption {
@@ -47,6 +55,28 @@ enum Encryption {
 
 /// Whether the server accepted the email for each recipient, in recipient order.
 type Results = Vec<Result<(), DeliveryError>>;
+
+/// Checks that the user name and the password in a mail server's URL cannot be mistaken for its host.
+///
+/// A node still starts with such a URL, because earlier releases accepted it. Only its emails fail.
+///
+/// # Errors
+/// Fails if the URL is invalid, or if its login contains an unescaped `/`, `?` or `#`.
+#[doc(hidden)]
+pub fn check_mail_server(address: &str) -> Result<(), Failure> {
+    if has_unescaped_login(&endpoint::parse(KEY, address)?) {
+        return Err(invalid(KEY, UNESCAPED_LOGIN));
+    }
+    Ok(())
+}
+
+/// Detects a URL such as `smtps://kim:12/34@example.com`, which parses as the host `kim`, the port 12 and a path. An
+/// `@` in a query value does not count, because URLs that were written for other tools have email addresses there.
+fn has_unescaped_login(url: &Url) -> bool {
+    url.path().contains('@')
+        || url.query_pairs().any(|(key, _)| key.contains('@'))
+        || url.fragment().is_some_and(|fragment| fragment.contains('@'))
+}
 
 impl Server {
     pub(super) fn new(address: &str) -> Result<Self, Failure> {
@@ -80,7 +110,8 @@ impl Server {
             },
             name => ClientId::Domain(name.to_owned()),
         };
-        Ok(Self { address: format!("{host}:{}", url.port().unwrap_or(port)), encryption, greeting, credentials })
+        let address = format!("{host}:{}", url.port().unwrap_or(port));
+        Ok(Self { address, encryption, greeting, credentials, has_unescaped_login: has_unescaped_login(&url) })
     }
 
     /// Submits an email for the recipients that the server accepts.
@@ -88,6 +119,9 @@ impl Server {
     /// # Errors
     /// Fails if the entire session fails, in which case no recipient gets the email.
     pub(super) async fn send(&self, from: &Address, to: &[&Address], mail: &[u8]) -> Result<Results, DeliveryError> {
+        if self.has_unescaped_login {
+            return Err(failed(invalid(KEY, UNESCAPED_LOGIN).message));
+        }
         let deadline = Instant::now() + SESSION_TIMEOUT;
         let connected = timeout_at(deadline, self.connect(from)).await;
         let (mut connection, greeting) = connected
@@ -171,5 +205,27 @@ async fn step<T>(
         Ok(Ok(_)) => Ok(()),
         Ok(Err(error)) => Err(DeliveryError { is_final: error.is_permanent(), ..refused(&error.to_string()) }),
         Err(_) => Err(refused(dial::NO_ANSWER)),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn detects_a_login_that_passes_as_the_host() {
+        for (url, is_valid) in [
+            ("smtps://kim:12/34@mail.example.com", false),
+            ("smtps://kim:12?34@mail.example.com", false),
+            ("smtps://kim:12#34@mail.example.com", false),
+            ("smtps://kim:a@b/c@mail.example.com", false),
+            ("smtps://kim/ops:hush@mail.example.com", false),
+            ("smtp://kim@example.com:12/34@mail.example.com?tls=required", false),
+            ("smtps://kim:12%2F34@mail.example.com", true),
+            ("smtps://kim@example.com:a@b@mail.example.com/ams-1.example.com", true),
+            ("smtp://kim:hush@mail.example.com:587/?tls=required&from=kim@example.com", true),
+        ] {
+            assert_eq!(check_mail_server(url).is_ok(), is_valid, "{url}");
+        }
     }
 }

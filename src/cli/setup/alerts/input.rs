@@ -7,6 +7,7 @@ use std::{
 
 use postroad_cluster::limits::CONFIG_BYTES_MAX;
 use postroad_host::{input, output::errors::Failure};
+use postroad_services::alert::check_mail_server;
 use toml_edit::DocumentMut;
 
 use crate::cli::{passphrase, setup::configuration::Configuration};
@@ -47,6 +48,9 @@ fn parse(source: &Path, text: &str) -> Result<Configuration, Failure> {
     }
     if settings.keys().is_empty() {
         return Err(Failure::usage(format!("{source} contains no alert settings")).hint(EXAMPLE_HINT));
+    }
+    if let Some(url) = settings.get("alert.mail_server") {
+        check_mail_server(&url)?;
     }
     Ok(settings)
 }
@@ -94,6 +98,7 @@ mod tests {
             ("[alert]\nwebhook = 'a.test/hush'", "CONFIG_INVALID"),
             ("[alert]\nwebhok = 'https://a.test/hush'", "CONFIG_INVALID"),
             ("alert = { webhook = 'https://a.test/hush', format = 'slak' }", "CONFIG_INVALID"),
+            ("[alert]\nmail_server = 'smtps://kim:12/hush@a.test'", "ALERT_INVALID"),
         ] {
             let failure = parse(Path::new("alerts.toml"), text).err().unwrap();
             assert_eq!(failure.code, code, "{text}");
