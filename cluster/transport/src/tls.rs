@@ -49,7 +49,9 @@ pub(crate) const SERVER_NAME: &str = "postroad.internal";
     reason = "ring has no post-quantum key exchange, but it is the only cryptography library that we link"
 )]
 pub fn crypto_provider() -> CryptoProvider {
-    ring::default_provider()
+    // A client sends a key share only for the first group. The default is P-384, which takes far more CPU time.
+    let kx_groups = vec![ring::kx_group::X25519, ring::kx_group::SECP256R1, ring::kx_group::SECP384R1];
+    CryptoProvider { kx_groups, ..ring::default_provider() }
 }
 
 /// Offers a single cipher suite and key exchange, so there is less to negotiate and all handshakes have the same

@@ -12,8 +12,8 @@ use postroad_cluster::{
     workload::listeners::Port,
 };
 use postroad_host::system::{
-    certificate::TlsAcceptor,
     handover::kept::{self, Keeping},
+    tls_server::TlsServer,
 };
 use postroad_runtime::locks::lock;
 use tokio::{
@@ -62,7 +62,7 @@ enum State {
 pub(super) struct Socket {
     listener: TcpListener,
     _keeping: Keeping,
-    tls: Option<TlsAcceptor>,
+    tls: Option<TlsServer>,
 }
 
 impl HttpListener {
@@ -147,7 +147,7 @@ impl HttpListener {
         self: &Arc<Self>,
         mut tcp: TcpStream,
         peer: SocketAddr,
-        tls: Option<TlsAcceptor>,
+        tls: Option<TlsServer>,
         member: Member,
     ) {
         let Some(place) = self.slots.acquire(peer.ip(), true) else {
@@ -168,7 +168,7 @@ impl HttpListener {
     }
 
     /// Serves a client in a task of its own. A surplus connection gets only as much time as a handshake may take.
-    fn spawn_client(&self, tcp: TcpStream, peer: IpAddr, tls: Option<TlsAcceptor>, member: Member) {
+    fn spawn_client(&self, tcp: TcpStream, peer: IpAddr, tls: Option<TlsServer>, member: Member) {
         let is_proxy = self.policy.trusted.contains(peer);
         let Some(place) = self.slots.acquire(peer, is_proxy) else {
             tracing::debug!(%peer, "too many HTTP clients: connection closed");

@@ -15,8 +15,8 @@ use std::{
 
 use hyper::StatusCode;
 use postroad_host::system::{
-    certificate::TlsAcceptor,
     net::{keep_alive, receive::TcpConnection},
+    tls_server::TlsServer,
 };
 use postroad_runtime::locks::lock;
 use socket2::SockRef;
@@ -55,7 +55,7 @@ pub(crate) async fn serve(
     tcp: TcpStream,
     client: Arc<Client>,
     _listed: Option<Listed>,
-    tls: Option<TlsAcceptor>,
+    tls: Option<TlsServer>,
     proxy: Arc<Proxy>,
 ) {
     let Some(stream) = Box::pin(open(tcp, &client, tls)).await else {
@@ -67,7 +67,7 @@ pub(crate) async fn serve(
     }
 }
 
-async fn open(tcp: TcpStream, client: &Arc<Client>, tls: Option<TlsAcceptor>) -> Option<ClientStream> {
+async fn open(tcp: TcpStream, client: &Arc<Client>, tls: Option<TlsServer>) -> Option<ClientStream> {
     // An error means that the client is gone.
     let _ = tcp.set_nodelay(true);
     let _ = keep_alive(&SockRef::from(&tcp));
@@ -101,7 +101,7 @@ async fn open(tcp: TcpStream, client: &Arc<Client>, tls: Option<TlsAcceptor>) ->
 async fn handshake(
     tcp: Pin<Box<TimeoutStream<TcpConnection>>>,
     client: &Arc<Client>,
-    tls: TlsAcceptor,
+    tls: TlsServer,
 ) -> io::Result<Option<ClientStream>> {
     let mut first = [0];
     TimeoutStream::get_ref(&*tcp).peek(&mut first).await?;
