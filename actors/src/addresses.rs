@@ -180,7 +180,8 @@ pub(crate) fn claimant(registry: &ActorRegistry, workload: &Name) -> Option<Hand
 
 /// The actor that runs this node's replica of a workload without a lease.
 pub(crate) fn placement(registry: &ActorRegistry, workload: &Name) -> Option<Handle<Placement>> {
-    registry.find(&format!("{PLACEMENTS}/{workload}"))
+    // This runs for every local request, and `format!` is several times as slow.
+    registry.find(&[PLACEMENTS, "/", workload.as_str()].concat())
 }
 
 /// The workloads that one of these supervisors has actors for.

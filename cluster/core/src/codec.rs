@@ -208,13 +208,31 @@ pub fn encode<M: Message>(message: &M) -> Vec<u8> {
 #[must_use]
 pub fn encode_at<M: Message>(level: Level, message: &M) -> Vec<u8> {
     let level = if M::TAG.is_some() { Level::FIRST } else { level.clamp(Level::FIRST, Level::NEWEST) };
-    let mut bytes = vec![M::TAG.unwrap_or(level.0)];
-    let (body, _) = in_scope(level, false, || bincode::serde::encode_to_vec(message, config()));
-    bytes.extend(body.expect("bincode can encode every message"));
+    let mut bytes = Vec::with_capacity(INITIAL_BYTES);
+    bytes.push(M::TAG.unwrap_or(level.0));
+    let encode = || bincode::serde::encode_into_writer(message, Append(&mut bytes), config());
+    let (written, _) = in_scope(level, false, encode);
+    written.expect("bincode can encode every message");
     let added = if level == Level::FIRST && message.has_added() { M::ADDED } else { 0 };
     let zeros = bytes.iter().rev().take(added).take_while(|byte| **byte == 0).count();
     bytes.truncate(bytes.len() - zeros);
+    // Some callers keep many encoded messages.
+    bytes.shrink_to_fit();
     bytes
+}
+
+/// The initial capacity of an encoded message. It fits the frame that opens a flow, so that the buffer does not have
+/// to grow several times for every connection.
+const INITIAL_BYTES: usize = 256;
+
+/// Lets bincode write behind a message's first byte.
+struct Append<'a>(&'a mut Vec<u8>);
+
+impl bincode::enc::write::Writer for Append<'_> {
+    fn write(&mut self, bytes: &[u8]) -> Result<(), bincode::error::EncodeError> {
+        self.0.extend_from_slice(bytes);
+        Ok(())
+    }
 }
 
 /// Whether the message can be encoded at `level` without losing data.
