@@ -278,15 +278,17 @@ impl<'a> RestorePoints<'a> {
     /// instead of the copy from an earlier restore.
     fn last_replaced(&self) -> Option<&Moment> {
         let newest = self.all.iter().find(|copy| copy.kind == MomentKind::BeforeRestore)?;
-        // Allow for clock skew, because the copy's time comes from its host and the restore's time from the leader.
-        if let Some(last) = &self.status.last_restore
-            && last.was_writing
-            && last.failure.is_none()
-            && newest.taken < last.began.before(CLOCK_OFF_MIN)
-        {
-            return None;
-        }
-        Some(newest)
+        let status = self.status;
+        let is_from_last_restore = match &status.last_restore {
+            // Allow for clock skew, because the copy's time comes from its host and the restore's time from the leader.
+            Some(last) if last.was_writing && last.failure.is_none() => {
+                newest.taken >= last.began.before(CLOCK_OFF_MIN)
+            }
+            // A restore into a directory or a failed restore has replaced the record of the restore to undo. An
+            // unreachable owner may have a newer copy than those that are listed.
+            _ => !status.data.as_ref().is_some_and(|data| status.silent_hosts.contains(&data.owner)),
+        };
+        is_from_last_restore.then_some(newest)
     }
 }
 
@@ -356,6 +358,21 @@ pub(crate) mod tests {
             let mut points = RestorePoints::of_copies(&status);
             points.add_listed_backups(&backups(&[10_000, 30_000]), NOW);
             assert_eq!(points.choose(&Selector::NewestGood).unwrap().id, expected, "{changes}");
+        }
+    }
+
+    #[test]
+    fn undo_does_not_guess_while_the_copies_of_the_owner_are_unknown() {
+        let in_place = json!({ "began": 40_000, "was_writing": true });
+        let elsewhere = json!({ "began": 90_000, "directory": "/srv/restored" });
+        let cases = [(&elsewhere, "a", false), (&elsewhere, "c", true), (&in_place, "a", true)];
+        for (last, unreachable, can_undo) in cases {
+            let status = status(&json!({
+                "data": { "owner": "a" }, "kept_copies": [copy("before-restore", 40_000)],
+                "last_restore": last, "silent_hosts": [unreachable],
+            }));
+            let points = RestorePoints::of_copies(&status);
+            assert_eq!(points.choose(&Selector::Undo).is_ok(), can_undo, "{last} {unreachable}");
         }
     }
 
