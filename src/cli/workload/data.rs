@@ -172,6 +172,8 @@ pub(super) fn describe(name: &Name, data: &DataStatus, style: Style, line: &mut 
                 "next",
                 "If the disk is not mounted, mount it. The workload will then start with no data loss".to_owned(),
             );
+            let accept = format!("postroad workload promote {name} {}", data.owner);
+            line("next", format!("If you replaced the files on purpose, for example on a new disk: {accept}"));
         }
         if problem.kind == DataFault::PauseTooShort {
             line("next", format!("To see how long a pause it needs: postroad workload check {name}"));
@@ -297,4 +299,18 @@ pub(super) fn discard(context: &Context, name: &Name, node: &str, yes: bool) -> 
         )
     };
     Ok(outcome.mark(Output { human, ..view.answer }))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn owner_with_replaced_files_can_keep_them() {
+        let lost = json!({ "owner": "a", "standby": "b", "copy": {}, "troubles": [{ "node": "a", "kind": "lost" }] });
+        let data: DataStatus = serde_json::from_value(lost).unwrap();
+        let mut lines = Vec::new();
+        describe(&"shop".parse().unwrap(), &data, Style::default(), &mut |_: &str, value: String| lines.push(value));
+        assert!(lines.iter().any(|line| line.ends_with("postroad workload promote shop a")), "{lines:?}");
+    }
 }
