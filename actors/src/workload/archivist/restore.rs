@@ -140,6 +140,10 @@ impl TaskRunner {
         let mut site = runner.lock_site().await;
         let mut restore = self.begin_restore(&mut site, &files).await?;
         lacking.extend(self.fetch(&mut restore, &files, order, download).await?);
+        // A container's links refer to its own mounts, and not to paths on the host.
+        if self.view.program.containers.is_none() {
+            restore.make_links_relative();
+        }
         self.announce(ErrandState::Writing);
         restore.write_elsewhere(&files).await?;
         Ok(lacking)
