@@ -21,14 +21,17 @@ use flate2::read::GzDecoder;
 use postroad_api::types::storage::Filling;
 use postroad_cluster::printable::some;
 use postroad_core::collect::Collect as _;
-use rustix::fs::{
-    AtFlags, CWD, Mode, OFlags, RenameFlags, XattrFlags, fgetxattr, fremovexattr, fsetxattr, openat, renameat_with,
-    setxattr, syncfs, unlinkat,
+use rustix::{
+    fs::{
+        AtFlags, CWD, Mode, OFlags, RenameFlags, XattrFlags, fgetxattr, fremovexattr, fsetxattr, openat, renameat_with,
+        setxattr, syncfs, unlinkat,
+    },
+    io::Errno,
 };
 
 use super::{
     archive::{self, COMPARED_BYTES_MAX, ROOT, below},
-    storage::PersistentDirectory,
+    storage::{PersistentDirectory, create_directory},
 };
 
 const PLACED: &str = "user.postroad.placed";
@@ -321,6 +324,7 @@ fn apply(
         }
     }
     for name in &changes.written {
+        create_parents(lasting, path, new, Path::new(name))?;
         write_file(lasting, &below(new, Path::new(name)), &below(path, Path::new(name)))?;
     }
     // Ignore errors. If the file system has no extended attributes, the next update asks for confirmation.
@@ -332,13 +336,34 @@ fn apply(
     Ok(syncfs(&root)?)
 }
 
+/// Creates the missing directories above `file` in the copy at `path`. They get the owners and modes that they have in
+/// `new`, so that a container has the same access as if they had been part of the first copy.
+fn create_parents(lasting: &PersistentDirectory, path: &Path, new: &Path, file: &Path) -> io::Result<()> {
+    let Some(parents) = file.parent() else { return Ok(()) };
+    let mut relative = PathBuf::new();
+    for part in parents {
+        relative.push(part);
+        let target = path.join(&relative);
+        let (above, name) = lasting.parent(&target, false)?;
+        let directory = match create_directory(&above, name) {
+            Ok(directory) => File::from(directory),
+            Err(Errno::EXIST) => continue,
+            Err(error) => return Err(error.into()),
+        };
+        let source = fs::symlink_metadata(new.join(&relative))?;
+        directory.set_permissions(source.permissions())?;
+        fchown(&directory, Some(source.uid()), Some(source.gid()))?;
+    }
+    Ok(())
+}
+
 /// Writes a file in place instead of replacing it. An existing file therefore keeps its owner, its attributes and its
 /// inode, which a container may have bind-mounted.
 fn write_file(lasting: &PersistentDirectory, from: &Path, to: &Path) -> io::Result<()> {
     let mut file = match open(lasting, to, OFlags::WRONLY) {
         Ok(file) => file,
         Err(error) if error.kind() == io::ErrorKind::NotFound => {
-            let (above, name) = lasting.parent(to, true)?;
+            let (above, name) = lasting.parent(to, false)?;
             return Ok(renameat_with(CWD, from, &above, name, RenameFlags::NOREPLACE)?);
         }
         Err(error) => return Err(error),

@@ -21,7 +21,7 @@ use postroad_actors::ports::{
 };
 use postroad_cluster::{id::Name, workload::container::PinnedImage};
 use rustix::{
-    fs::{AtFlags, CWD, FileType, Mode, OFlags, RenameFlags, mkdirat, openat, renameat_with, statat, syncfs},
+    fs::{AtFlags, CWD, FileType, Mode, OFlags, RenameFlags, fchmod, mkdirat, openat, renameat_with, statat, syncfs},
     io::Errno,
 };
 use serde_json::{Value, json};
@@ -236,13 +236,12 @@ impl PersistentDirectory {
         let mut directory = OwnedFd::from(File::open(&self.all)?);
         for part in above {
             if makes {
-                match mkdirat(&directory, part, Mode::from_raw_mode(0o755)) {
-                    Ok(()) | Err(Errno::EXIST) => {}
+                match create_directory(&directory, part) {
+                    Ok(_) | Err(Errno::EXIST) => {}
                     Err(error) => return Err(error.into()),
                 }
             }
-            let flags = OFlags::DIRECTORY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
-            directory = openat(&directory, part, flags, Mode::empty()).map_err(|error| match error {
+            directory = open_directory(&directory, part).map_err(|error| match error {
                 Errno::LOOP | Errno::NOTDIR => no_directory(path),
                 other => other.into(),
             })?;
@@ -284,13 +283,27 @@ impl PersistentDirectory {
                 syncfs(&above)?;
                 renameat_with(CWD, draft.join(ROOT), &above, name, RenameFlags::NOREPLACE)?;
             } else {
-                mkdirat(&above, name, Mode::from_raw_mode(0o755))?;
+                create_directory(&above, name)?;
             }
             Ok(syncfs(&above)?)
         });
         let _ = (fs::remove_file(packed), fs::remove_dir_all(draft));
         placed.map_err(|error| io::Error::new(error.kind(), format!("could not create {}: {error}", path.display())))
     }
+}
+
+/// Creates a directory with the mode that Docker gives a missing bind mount source, and opens it.
+pub(super) fn create_directory(parent: &OwnedFd, name: &OsStr) -> Result<OwnedFd, Errno> {
+    let mode = Mode::from_raw_mode(0o755);
+    mkdirat(parent, name, mode)?;
+    let directory = open_directory(parent, name)?;
+    // Set the mode explicitly, because the node's umask would lock out every container user except root.
+    fchmod(&directory, mode)?;
+    Ok(directory)
+}
+
+fn open_directory(parent: &OwnedFd, name: &OsStr) -> Result<OwnedFd, Errno> {
+    openat(parent, name, OFlags::DIRECTORY | OFlags::NOFOLLOW | OFlags::CLOEXEC, Mode::empty())
 }
 
 fn no_directory(path: &Path) -> io::Error {

@@ -1,6 +1,9 @@
 //! Tests updates and rollbacks of a relative bind mount on real files.
 
-use std::os::unix::fs::symlink;
+use std::{
+    fs::Permissions,
+    os::unix::fs::{PermissionsExt as _, chown, symlink},
+};
 
 use tempfile::TempDir;
 
@@ -191,4 +194,48 @@ fn forced_update_keeps_files_that_the_archive_does_not_have() {
     assert_eq!(contents(), ["one", "key"]);
     site.follow(Some(&second)).unwrap();
     assert_eq!(contents(), ["two", "key"]);
+}
+
+/// Makes new entries in `directory` private, as the node's umask does. It uses a default ACL, because the umask is
+/// shared by all tests in the process. This has no effect on a file system without ACLs.
+fn make_new_entries_private(directory: &Path) {
+    let version = [2, 0, 0, 0].as_slice();
+    let [owner, group, others] = [(0x01, 0o7), (0x04, 0), (0x20, 0)].map(|(tag, mode)| [tag, 0, mode, 0, 0, 0, 0, 0]);
+    let acl = [version, &owner, &group, &others].concat();
+    let _ = setxattr(directory, "system.posix_acl_default", &acl, XattrFlags::empty());
+}
+
+#[test]
+fn missing_mount_source_is_accessible_to_every_container_user() {
+    let directory = TempDir::new().unwrap();
+    make_new_entries_private(directory.path());
+    let lasting = PersistentDirectory { all: directory.path().join("mounts"), workload: "shop".parse().unwrap() };
+    let project = lasting.directory().join("project");
+    lasting.place(&project.join("state/db"), false).unwrap();
+    let mode = |path: &Path| fs::metadata(path).unwrap().mode() & 0o777;
+    assert_eq!(["state", "state/db"].map(|name| mode(&project.join(name))), [0o755, 0o755]);
+    assert_eq!(mode(&lasting.all), 0o700, "other users of the host cannot reach the data");
+}
+
+#[test]
+fn directory_added_by_an_update_keeps_its_owner_and_mode() {
+    let Some(site) = Fixture::new(&[("old/index", "one")]) else { return };
+    fs::set_permissions(site.copy.join("old"), Permissions::from_mode(0o711)).unwrap();
+    site.pack(&[("old/index", "two"), ("assets/keys/key", "key")]);
+    for (name, mode) in [("assets", 0o775), ("assets/keys", 0o750)] {
+        fs::set_permissions(site.local.join(name), Permissions::from_mode(mode)).unwrap();
+    }
+    // Only root can change the owner.
+    let _ = chown(site.local.join("assets/keys"), Some(33), Some(34));
+    deploy(&site.lasting, &site.copy, &archive::for_node(&site.local, Vec::new()).unwrap(), false).unwrap();
+
+    let access = |path: PathBuf| {
+        let metadata = fs::metadata(path).unwrap();
+        (metadata.uid(), metadata.gid(), metadata.mode() & 0o777)
+    };
+    for name in ["assets", "assets/keys"] {
+        assert_eq!(access(site.copy.join(name)), access(site.local.join(name)), "{name}");
+    }
+    assert_eq!(site.read("assets/keys/key"), "key");
+    assert_eq!(access(site.copy.join("old")).2, 0o711, "an existing directory is left alone");
 }
