@@ -167,6 +167,8 @@ fn clone_keeps_explicit_settings_and_takes_defaults_from_new_image() {
     let fixed = json!({ "Image": "web:1", "MacAddress": "02:00:00:00:00:07" });
     assert_eq!(home.api("POST", "/containers/create?name=fixed", &fixed).0, 201);
     home.run("docker start fixed");
+    let warns_of_mac_address = |name: &str| lines(&inspect(home, name).unwrap().warnings).contains("--mac-address");
+    assert_eq!(["fixed", "web"].map(warns_of_mac_address), [true, false]);
     launch(home, &inspect(home, "fixed").unwrap(), "web:1", 9).unwrap();
     let address = |name: &str| home.inspect(name)["NetworkSettings"]["Networks"]["bridge"]["MacAddress"].clone();
     assert_ne!(address("shop-9-owner"), address("fixed"));

@@ -210,6 +210,18 @@ fn warns_about_what_a_clone_will_not_have() {
     assert!(found.definition.is_some() && !format!("{found:?}").contains("hush"));
 }
 
+#[test]
+fn warns_about_a_mac_address_only_if_the_operator_chose_it() {
+    let warning = "AVAILABILITY_SETTING_NOT_REPLICATED: web was started with --mac-address";
+    for recording in [OLD, NEW] {
+        for (address, is_warned) in [(json!("02:00:00:00:00:07"), true), (json!(""), false), (Value::Null, false)] {
+            let inspected = recorded(recording, &[("/container/Config/MacAddress", address)]);
+            let message = lines(&describe_container(&inspected, Some(&Value::Null)).warnings);
+            assert_eq!(message.contains(warning), is_warned, "{message}");
+        }
+    }
+}
+
 // AV-52: a request includes the epoch and the fence, and the workload's settings override the definition's.
 #[test]
 fn av52_create_request_includes_epoch_and_fencing() {

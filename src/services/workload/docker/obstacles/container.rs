@@ -144,6 +144,11 @@ pub(crate) fn settings(found: &mut Description, container: &Value) {
             format!("{name} has a static address in the network {network}, but clones on other hosts will not");
         found.warn(SETTING_DROPPED, message, format!("Have other containers connect to it by the name {name}"));
     }
+    // An endpoint always has a MAC address, so only `Config` shows whether the operator chose it.
+    if is_set(&container["Config"]["MacAddress"]) {
+        let message = format!("{name} was started with --mac-address, but its clones will get other MAC addresses");
+        found.warn(SETTING_DROPPED, message, "Make sure that no license, DHCP reservation or firewall depends on it");
+    }
     // A negative timeout means no timeout.
     if let Some(seconds) = container["Config"]["StopTimeout"].as_i64() {
         found.stops_within(name, seconds.try_into().unwrap_or(u64::MAX));
