@@ -81,11 +81,11 @@ pub(super) fn resolve(
             tool.build(&files, &built, platform.as_deref())?;
         }
         if draft.is_preview && !built.is_empty() {
-            description.images.retain(|service, _| !built.contains(service));
-            let built = printable(&some(&built)).into_owned();
+            let unchecked = remove_built_images(&mut description, &built);
+            let unchecked = printable(&some(&unchecked)).into_owned();
             draft.warnings.push(format!(
-                "{built}: the image's volumes were not checked, because the image has to be built. Add the project \
-                 with --build"
+                "{unchecked}: the image's volumes were not checked, because the image has to be built. Add the \
+                 project with --build"
             ));
         }
         project = Some(description);
@@ -214,6 +214,15 @@ pub(super) fn confirm_start_first(
     Ok(())
 }
 
+/// Removes the images that the services in `built` would build, and returns all services that use those images. A
+/// worker often has no `build` key, and only names the image that another service builds.
+fn remove_built_images(description: &mut Description, built: &BTreeSet<String>) -> BTreeSet<String> {
+    let images = built.iter().filter_map(|service| description.images.get(service));
+    let references: BTreeSet<String> = images.map(|image| image.reference.clone()).collect();
+    let removed = description.images.extract_if(.., |_, image| references.contains(&image.reference));
+    removed.map(|(service, _)| service).chain(built.iter().cloned()).collect()
+}
+
 /// Drops `loopback = true` from a file's draft if that is the workload's default. `export` writes the key for such a
 /// workload, because a newer cluster has the other default.
 fn resolve_loopback(client: &Client, draft: &mut Draft, before: Option<&Workload>) -> Result<(), Failure> {
@@ -241,4 +250,22 @@ pub(super) fn print(context: &Context, progress: Progress<'_>) {
         Progress::Pinned { service, image } => format!("  pinned {}", pinned(service, image)),
     };
     ProgressOutput::new(context.style, context.global.json).line(printable(&line));
+}
+
+#[cfg(test)]
+mod tests {
+    use postroad_api::types::UsedImage;
+
+    use super::*;
+
+    #[test]
+    fn preview_skips_every_service_that_uses_a_built_image() {
+        let mut description = Description::default();
+        for (service, reference) in [("web", "shop/app"), ("worker", "shop/app"), ("db", "postgres:18")] {
+            description.images.insert(service.to_owned(), UsedImage { reference: reference.to_owned(), id: None });
+        }
+        let unchecked = remove_built_images(&mut description, &["web".to_owned()].into());
+        assert_eq!(Vec::from_iter(unchecked), ["web", "worker"]);
+        assert_eq!(Vec::from_iter(description.images.into_keys()), ["db"]);
+    }
 }
