@@ -12,7 +12,7 @@ use postroad_cluster::{
     capability::ClusterInfo as _,
     command::Action,
     control::releases::Release,
-    health::ingress::blocked_names,
+    health::ingress::{blocked_names, is_any_reached},
     id::{Name, NodeId, Version},
     report::FleetReport,
     snapshot::ActiveSnapshot,
@@ -193,10 +193,21 @@ impl<'a> StatusInput<'a> {
         self.is_silent(node) && !self.reports.values().any(reaches)
     }
 
-    /// The host names whose ingress addresses are all unreachable, although probers reach another ingress.
+    /// The host names whose ingress addresses are all unreachable for clients.
     pub(crate) fn blocked_host_names(&self) -> BTreeSet<String> {
         let Some(state) = &self.agreed else { return BTreeSet::new() };
         blocked_names(&state.health.ingress, &state.ingress_names()).into_iter().map(str::to_owned).collect()
+    }
+
+    /// The hint for a blocked ingress on `node` if probers reach no other ingress either. Moving clients to another
+    /// node would not help in that case.
+    pub(crate) fn firewall_hint(&self, node: NodeId) -> Option<String> {
+        self.agreed.as_ref().filter(|state| !is_any_reached(&state.health.ingress))?;
+        Some(format!(
+            "Check the firewalls of {} and the other ingress nodes. If they admit only a CDN or a load balancer, this \
+             problem clears when a client connects",
+            self.name(node)
+        ))
     }
 
     /// Whether a node reaches a relay. It counts as reached unless the node reports a failure.

@@ -9,6 +9,7 @@
 //! - `pages` holds the error pages that clients see when no replica is available.
 //! - `read_ahead` limits how much of a response is buffered for a slow client, and `held_bytes` counts buffered
 //!   uploads.
+//! - `client_watch` notices clients that pass a firewall that blocks the other nodes.
 //! - `interim`, `spelling`, `http2_body`, `http2_frames` and `grpc` are HTTP helpers that both sides use.
 //!
 //! The actor `node/ingress` opens the ports and owns the accept tasks. That actor and the retry loop over replicas are
@@ -18,6 +19,7 @@
 //! error in them does not stop the node, because its links and replicas are more important.
 
 mod access;
+mod client_watch;
 mod downstream;
 mod gate;
 mod grpc;
@@ -43,7 +45,7 @@ use postroad_cluster::workload::listeners::{Listeners, Port};
 use postroad_host::{config::http::Http, output::errors::Failure};
 
 #[doc(hidden)]
-pub use self::tls::acme::SystemAcme;
+pub use self::{client_watch::watch_for_client, tls::acme::SystemAcme};
 use self::{
     downstream::{
         client::ClientPolicy,

@@ -99,6 +99,7 @@ pub(super) fn publisher(node: &NodeContext) -> Option<Arc<Publisher>> {
 pub(super) fn report(health: &Health) -> IngressReport {
     let Some(host) = &health.node.settings.dns else { return IngressReport::default() };
     let addresses = lock(&health.own_addresses).clone();
+    let awaits_client = health.node.snapshot().is_some_and(|snapshot| snapshot.content.health.ingress.awaits_client);
     IngressReport {
         addresses,
         has_command: host.has_command(),
@@ -107,6 +108,7 @@ pub(super) fn report(health: &Health) -> IngressReport {
         failure: publisher(&health.node).and_then(|publisher| publisher.failure()),
         plain_port: host.plain_port(),
         responder_failure: health.responder_failure(),
+        has_new_client: host.watch_for_client(awaits_client),
     }
 }
 

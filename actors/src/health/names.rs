@@ -85,7 +85,9 @@ pub(super) fn find_problems(input: &StatusInput<'_>, collector: &mut ProblemColl
         if !unreached.is_empty() {
             let addresses = some(unreached.iter().map(ToString::to_string));
             let message = format!("other nodes cannot reach the ingress of {node} at {addresses}");
-            let hint = format!("Check its firewall and health.dns_addresses. {}", advice.unwrap_or_default());
+            let hint = input.firewall_hint(*id).unwrap_or_else(|| {
+                format!("Check its firewall and health.dns_addresses. {}", advice.unwrap_or_default())
+            });
             let kind = immediate(Severity::Degraded, "SERVER_UNREACHABLE").after(FIRST_VERDICT_TIMEOUT);
             collector.add(kind, format!("ingress {node}"), message, hint.trim_end_matches(['.', ' ']));
         }

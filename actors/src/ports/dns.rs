@@ -25,6 +25,13 @@ pub trait DnsHost: Send + Sync + fmt::Debug + 'static {
     /// The addresses at which clients reach the ingress. Empty if they cannot be determined right now.
     fn find_addresses(&self) -> DnsFuture<BTreeSet<SocketAddr>>;
 
+    /// Starts, continues or stops watching for clients of the ingress. Returns whether a client has connected since the
+    /// watch started.
+    #[doc(hidden)]
+    fn watch_for_client(&self, _is_watching: bool) -> bool {
+        false
+    }
+
     /// Runs the command with a name and its addresses. Nothing happens until the future is polled.
     fn run_command(&self, name: &str, addresses: &BTreeSet<IpAddr>) -> DnsFuture<Result<(), String>>;
 }

@@ -34,9 +34,24 @@ pub struct DnsNode {
     /// The port for plain HTTP, if `addresses` has every IP address with both that port and the TLS port.
     #[serde(default, with = "Since::<5>")]
     pub plain_port: Option<u16>,
+    /// Whether failing probes mean that clients fail too. It is set when a prober reaches the ingress, and cleared when
+    /// a client passes a firewall that blocks the probers.
+    #[doc(hidden)]
+    #[serde(default, with = "Since::<5>")]
+    pub is_public: bool,
 }
 
 impl DnsNode {
+    /// Whether the node is running, but probers reach none of its addresses.
+    fn is_unreached(&self) -> bool {
+        !self.addresses.is_empty() && self.addresses.values().all(|state| *state == AddressState::Unreached)
+    }
+
+    /// Whether probers no longer reach the ingress, and nothing shows that clients still do.
+    fn is_blocked(&self) -> bool {
+        self.is_public && self.is_unreached()
+    }
+
     /// Whether the clients of a name connect to this address of the node.
     #[must_use]
     pub fn is_used_by(&self, ingress: NameIngress, address: SocketAddr) -> bool {
@@ -79,6 +94,10 @@ pub struct IngressView {
     pub targets: BTreeSet<SocketAddr>,
     /// Set only for nodes that run a DNS responder.
     pub names: NameLists,
+    /// Whether the node should report that a client has connected, because probers cannot reach its ingress.
+    #[doc(hidden)]
+    #[serde(default, with = "Since::<5>")]
+    pub awaits_client: bool,
 }
 
 /// A node's report for DNS failover. It has no counters or timestamps, so it adds nothing to report deltas while
@@ -99,6 +118,10 @@ pub struct IngressReport {
     /// Why the node's DNS responder cannot listen.
     #[serde(default, with = "Since::<5>")]
     pub responder_failure: Option<String>,
+    /// Whether a client has connected since the node's view asked for one.
+    #[doc(hidden)]
+    #[serde(default, with = "Since::<5>")]
+    pub has_new_client: bool,
 }
 
 /// Whether clients on the internet cannot reach the address.
@@ -166,8 +189,15 @@ pub fn listed(nodes: &DnsNodes, serving: &BTreeMap<NodeId, NameIngress>) -> BTre
     candidates.into_iter().map(|(_, _, ip)| ip).take(NAME_ADDRESSES_MAX).collect_set()
 }
 
-/// Returns the node's addresses that were removed from a name because probers cannot reach them. If probers reach no
-/// ingress at all, a firewall probably admits only a CDN, which is not a problem.
+/// Whether probers reach at least one ingress address.
+#[doc(hidden)]
+#[must_use]
+pub fn is_any_reached(nodes: &DnsNodes) -> bool {
+    nodes.values().flat_map(|node| node.addresses.values()).any(|state| *state == AddressState::Reached)
+}
+
+/// Returns the node's addresses that clients probably cannot reach: either the node is blocked, or the address was
+/// removed from a name. Other addresses that probers cannot reach may be behind a firewall that admits only a CDN.
 #[doc(hidden)]
 #[must_use]
 pub fn unreached(nodes: &DnsNodes, names: &IngressNames, id: NodeId) -> Vec<SocketAddr> {
@@ -180,27 +210,37 @@ pub fn unreached(nodes: &DnsNodes, names: &IngressNames, id: NodeId) -> Vec<Sock
         let mut own = names.values().filter(|serving| {
             serving.get(&id).is_some_and(|ingress| !ingress.is_drained && node.is_used_by(*ingress, *address))
         });
-        let mut verdicts = nodes.values().flat_map(|node| node.addresses.values());
-        let is_any_reached = verdicts.any(|other| *other == AddressState::Reached);
-        if is_any_reached && own.any(|serving| !listed(nodes, serving).contains(&address.ip())) {
+        let is_any_reached = is_any_reached(nodes);
+        let is_removed = |serving| is_any_reached && !listed(nodes, serving).contains(&address.ip());
+        if own.any(|serving| node.is_blocked() || is_removed(serving)) {
             found.push(*address);
         }
     }
     found
 }
 
-/// Returns the names that clients cannot reach, because all of their addresses are [`unreached`].
+/// Returns the names that clients cannot reach, because an address is [`unreached`] and no other address can replace
+/// it.
 #[doc(hidden)]
 #[must_use]
 pub fn blocked_names<'a>(nodes: &DnsNodes, names: &'a IngressNames) -> BTreeSet<&'a str> {
-    let blocked: BTreeMap<NodeId, Vec<SocketAddr>> =
-        nodes.keys().map(|id| (*id, unreached(nodes, names, *id))).collect_map();
-    let is_blocked = |(id, ingress): (&NodeId, &NameIngress)| {
-        let Some(node) = nodes.get(id) else { return false };
-        let mut used = node.addresses.keys().filter(|address| node.is_used_by(*ingress, **address)).peekable();
-        used.peek().is_some() && used.all(|address| blocked[id].contains(address))
+    let blocked: BTreeSet<SocketAddr> = nodes.keys().flat_map(|id| unreached(nodes, names, *id)).collect_set();
+    let is_blocked = |serving: &BTreeMap<NodeId, NameIngress>| {
+        let mut has_blocked_address = false;
+        for (id, ingress) in serving {
+            let Some(node) = nodes.get(id).filter(|node| !node.addresses.is_empty()) else { return false };
+            for (address, state) in node.addresses.iter().filter(|(address, _)| node.is_used_by(*ingress, **address)) {
+                match state {
+                    AddressState::Unreached if blocked.contains(address) => has_blocked_address = true,
+                    AddressState::Unreached if ingress.is_drained => {}
+                    AddressState::Dead => {}
+                    AddressState::Reached | AddressState::Unreached | AddressState::Isolated => return false,
+                }
+            }
+        }
+        has_blocked_address
     };
-    names.iter().filter(|(_, serving)| serving.iter().all(is_blocked)).map(|(name, _)| name.as_str()).collect_set()
+    names.iter().filter(|(_, serving)| is_blocked(serving)).map(|(name, _)| name.as_str()).collect_set()
 }
 
 fn lists(nodes: &DnsNodes, names: &IngressNames) -> NameLists {
@@ -210,7 +250,9 @@ fn lists(nodes: &DnsNodes, names: &IngressNames) -> NameLists {
 
 pub(super) fn view(nodes: &DnsNodes, node: NodeId, cluster: &dyn ClusterInfo) -> IngressView {
     let has_responder = nodes.get(&node).is_some_and(|own| own.has_responder);
+    let is_unreached = nodes.get(&node).is_some_and(DnsNode::is_unreached);
     IngressView {
+        awaits_client: is_unreached && nodes.values().any(DnsNode::is_blocked),
         targets: targets(nodes, node).into_iter().map(|(_, address)| address).collect_set(),
         names: if has_responder { lists(nodes, &cluster.ingress_names()) } else { NameLists::new() },
     }
@@ -286,6 +328,24 @@ mod tests {
         ] {
             let nodes = [(NodeId(1), node("192.0.2.1", first)), (NodeId(2), node("192.0.2.2", second))].into();
             assert_eq!(Vec::from_iter(blocked_names(&nodes, &names)), expected, "{first:?} {second:?}");
+        }
+    }
+
+    #[test]
+    fn name_is_blocked_if_probers_no_longer_reach_any_of_its_nodes() {
+        for (what, states, is_public, drained, is_blocked) in [
+            ("every ingress was reached earlier", [Unreached, Unreached], true, None, true),
+            ("the firewalls admit only a CDN", [Unreached, Unreached], false, None, false),
+            ("the other node is dead", [Unreached, Dead], true, None, true),
+            ("the other node is drained", [Unreached, Unreached], true, Some(1), true),
+            ("the other node is reached", [Unreached, Reached], true, None, false),
+            ("dead nodes are a different problem", [Dead, Dead], true, None, false),
+        ] {
+            let record = |id: u64| DnsNode { is_public, ..node(&format!("192.0.2.{id}"), states[id as usize]) };
+            let nodes = (0..2).map(|id| (NodeId(id), record(id))).collect_map();
+            let ingress = |id| NameIngress { is_drained: drained == Some(id), ..NameIngress::default() };
+            let names = [("shop.test".to_owned(), (0..2).map(|id| (NodeId(id), ingress(id))).collect_map())].into();
+            assert_eq!(blocked_names(&nodes, &names).contains("shop.test"), is_blocked, "{what}");
         }
     }
 

@@ -1,11 +1,14 @@
 //! Tests that a host that fails its clients is removed from the DNS records that the operator's command sets, even if
-//! it was the leader.
+//! it was the leader, and that a firewall on all hosts is reported.
 
 use std::{
-    collections::BTreeSet,
+    collections::{BTreeMap, BTreeSet},
     future::ready,
     net::{IpAddr, SocketAddr},
-    sync::{Arc, Mutex},
+    sync::{
+        Arc, Mutex,
+        atomic::{AtomicBool, Ordering::Relaxed},
+    },
 };
 
 use postroad_actors::{
@@ -16,11 +19,15 @@ use postroad_actors::{
 };
 use postroad_cluster::{
     command::{Action, LinkSpec},
-    id::Role,
-    workload::WorkloadAction,
+    id::{NodeId, Role},
+    workload::{
+        WorkloadAction,
+        record::{ProgramSpec, WorkloadSpec},
+    },
 };
 use postroad_simulations::{
     network::PathCondition,
+    replicas::SimProgram,
     world::{HostPlan, World},
 };
 use tokio::task::JoinHandle;
@@ -37,6 +44,8 @@ struct Provider {
 struct Host {
     ip: IpAddr,
     provider: Option<Arc<Mutex<Provider>>>,
+    /// Whether clients are connecting.
+    has_clients: Arc<AtomicBool>,
 }
 
 impl DnsHost for Host {
@@ -58,6 +67,10 @@ impl DnsHost for Host {
 
     fn find_addresses(&self) -> DnsFuture<BTreeSet<SocketAddr>> {
         Box::pin(ready(BTreeSet::from([SocketAddr::new(self.ip, 443)])))
+    }
+
+    fn watch_for_client(&self, is_watching: bool) -> bool {
+        is_watching && self.has_clients.load(Relaxed)
     }
 
     fn run_command(&self, name: &str, addresses: &BTreeSet<IpAddr>) -> DnsFuture<Result<(), String>> {
@@ -87,12 +100,31 @@ fn serve_port(world: &World, index: usize, port: u16) -> JoinHandle<()> {
 
 /// Three control nodes that serve one name. The first `with_command` of them have the command.
 async fn fleet(provider: &Arc<Mutex<Provider>>, with_command: usize) -> World {
+    let world = cluster(provider, with_command, &Arc::default()).await;
+    for index in 0..3 {
+        serve(&world, index);
+    }
+    let target = world.hosts[3].id.unwrap();
+    let link =
+        LinkSpec { consumers: consumers(&world), target, target_address: "127.0.0.1:3000".to_owned(), spread: 1 };
+    world.propose(Action::LinkAdd { name: "shop".parse().unwrap(), link }).await.unwrap();
+    tokio::time::sleep(seconds(40)).await;
+    world
+}
+
+fn consumers(world: &World) -> BTreeMap<NodeId, String> {
+    world.hosts[..3].iter().map(|host| (host.id.unwrap(), "http://shop.test".to_owned())).collect()
+}
+
+/// Three control nodes with an ingress, and the node `web`. Only the first node gets clients.
+async fn cluster(provider: &Arc<Mutex<Provider>>, with_command: usize, has_clients: &Arc<AtomicBool>) -> World {
     let mut world = World::new(67, PathCondition::default(), None);
     for name in ["ams", "ber", "cph"] {
         let index = world.add(HostPlan { name, role: Role::Control });
         let provider = (index < with_command).then(|| Arc::clone(provider));
         let ip = world.hosts[index].host.ip();
-        world.configure_dns(index, Arc::new(Host { ip, provider }));
+        let has_clients = if index == 0 { Arc::clone(has_clients) } else { Arc::default() };
+        world.configure_dns(index, Arc::new(Host { ip, provider, has_clients }));
     }
     let web = world.add(HostPlan { name: "web", role: Role::Node });
     world.init_cluster(0).await.unwrap();
@@ -102,14 +134,6 @@ async fn fleet(provider: &Arc<Mutex<Provider>>, with_command: usize) -> World {
     for index in [1, 2] {
         world.promote(index).await.unwrap();
     }
-    for index in 0..3 {
-        serve(&world, index);
-    }
-    let consumers = world.hosts[..web].iter().map(|host| (host.id.unwrap(), "http://shop.test".to_owned())).collect();
-    let target = world.hosts[web].id.unwrap();
-    let link = LinkSpec { consumers, target, target_address: "127.0.0.1:3000".to_owned(), spread: 1 };
-    world.propose(Action::LinkAdd { name: "shop".parse().unwrap(), link }).await.unwrap();
-    tokio::time::sleep(seconds(40)).await;
     world
 }
 
@@ -195,7 +219,8 @@ fn ingress_is_removed_from_dns_once_it_has_lost_its_peers_too() {
         // The address of `web` stands in for the public interface of `cph`, which stays reachable throughout.
         let public = world.hosts[WEB].host.ip();
         serve(&world, WEB);
-        world.configure_dns(CPH, Arc::new(Host { ip: public, provider: Some(Arc::clone(&provider)) }));
+        let host = Host { ip: public, provider: Some(Arc::clone(&provider)), has_clients: Arc::default() };
+        world.configure_dns(CPH, Arc::new(host));
         world.crash(CPH);
         world.start(CPH).await.unwrap();
         let is_listed = || provider.lock().unwrap().records.contains(&public);
@@ -218,5 +243,55 @@ fn ingress_is_removed_from_dns_once_it_has_lost_its_peers_too() {
         assert_eq!(provider.lock().unwrap().records.len(), 2);
         world.fabric.heal();
         until_slowly("the node is back in DNS", seconds(60), is_listed).await;
+    });
+}
+
+#[test]
+fn firewall_on_every_ingress_is_an_outage_until_a_client_connects() {
+    run(|| async {
+        let provider = Arc::new(Mutex::new(Provider::default()));
+        let has_clients = Arc::new(AtomicBool::new(false));
+        let mut world = cluster(&provider, 3, &has_clients).await;
+        world.run_workloads(3);
+        world.crash(3);
+        world.start(3).await.unwrap();
+        let program =
+            ProgramSpec { command: SimProgram::good("first", Some(8_080)).command(), ..ProgramSpec::default() };
+        let on = vec![world.hosts[3].id.unwrap()];
+        let spec =
+            WorkloadSpec { program, port: Some(8_080), on, consumers: consumers(&world), ..WorkloadSpec::default() };
+        let put = WorkloadAction::Put { name: "shop".parse().unwrap(), spec: Box::new(spec), changed: None };
+        world.propose(Action::Capability(put.into())).await.unwrap();
+        let seen = ProblemAges::default();
+        let reported =
+            |world: &World| ["SERVER_UNREACHABLE", "ADDRESS_FAILING"].map(|code| problem(world, &seen, code).is_some());
+        let stays_quiet = async |world: &World, why: &str| {
+            for _ in 0..24 {
+                tokio::time::sleep(seconds(5)).await;
+                assert_eq!(reported(world), [false; 2], "{why}");
+            }
+        };
+        stays_quiet(&world, "probers have never reached an ingress").await;
+
+        let ports: Vec<_> = (0..3).flat_map(|index| [80, 443].map(|port| serve_port(&world, index, port))).collect();
+        stays_quiet(&world, "the ports are open").await;
+        for port in ports {
+            port.abort();
+        }
+        let took = until_slowly("the outage is reported", seconds(80), || reported(&world) == [true; 2]).await;
+        println!("reported after {took:?}");
+        let outage = problem(&world, &seen, "ADDRESS_FAILING").unwrap();
+        assert!(outage.message.starts_with("workload shop is down at http://shop.test"), "{outage:?}");
+        assert!(outage.hint.ends_with("clears when a client connects"), "{outage:?}");
+        assert_eq!(provider.lock().unwrap().records.len(), 3);
+
+        has_clients.store(true, Relaxed);
+        until_slowly("a client clears the problems", seconds(20), || reported(&world) == [false; 2]).await;
+        has_clients.store(false, Relaxed);
+        let leader = world.leader().unwrap();
+        world.crash(leader);
+        world.start(leader).await.unwrap();
+        stays_quiet(&world, "the firewalls are known to admit clients").await;
+        assert_eq!(provider.lock().unwrap().records.len(), 3);
     });
 }

@@ -28,7 +28,7 @@ use super::{
     serve::{HANDSHAKE_TIMEOUT, serve},
     slots::PortSlots,
 };
-use crate::{proxy::Proxy, tls::certificates::Certificates};
+use crate::{client_watch::WATCH, proxy::Proxy, tls::certificates::Certificates};
 
 /// The ALPN protocols. The TLS handshake fails if the client offers none of them, and `curl --http1.0` offers only the
 /// last.
@@ -170,6 +170,7 @@ impl HttpListener {
     /// Serves a client in a task of its own. A surplus connection gets only as much time as a handshake may take.
     fn spawn_client(&self, tcp: TcpStream, peer: IpAddr, tls: Option<TlsServer>, member: Member) {
         let is_proxy = self.policy.trusted.contains(peer);
+        WATCH.record(peer, is_proxy, || Some(tcp.local_addr().ok()?.ip()));
         let Some(place) = self.slots.acquire(peer, is_proxy) else {
             tracing::debug!(%peer, "too many HTTP clients: connection closed");
             return;

@@ -170,10 +170,12 @@ fn blocked_ingress(
         "workload {name} is down at {url}: other nodes cannot reach the ingress of {host}, and no reachable node \
          serves that URL"
     );
-    let hint = format!(
-        "Check the firewall of {host}, or serve the URL from another node and point DNS there: postroad workload set \
-         {name} --from NODE={url}"
-    );
+    let hint = input.firewall_hint(node).unwrap_or_else(|| {
+        format!(
+            "Check the firewall of {host}, or serve the URL from another node and point DNS there: postroad workload \
+             set {name} --from NODE={url}"
+        )
+    });
     let kind = immediate(Severity::Failing, CODE).after(BLOCKED_AFTER);
     collector.add(kind, format!("workload {name}"), message, hint);
 }

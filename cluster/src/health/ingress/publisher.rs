@@ -16,7 +16,9 @@ use postroad_core::{
 };
 use serde::{Deserialize, Serialize};
 
-use super::{AddressState, DnsNode, DnsNodes, IngressReport, NameLists, is_publishable, lists, targets};
+use super::{
+    AddressState, DnsNode, DnsNodes, IngressReport, NameLists, is_any_reached, is_publishable, lists, targets,
+};
 use crate::{
     capability::ClusterInfo,
     health::limits::{DNS_COMMAND_RETRY, DNS_COMMAND_TIMEOUT, NODE_ADDRESSES_MAX, UNREACHED_PROBERS_MIN},
@@ -59,7 +61,7 @@ pub struct Agreed {
     /// Every node of the cluster, with whether it serves a name.
     members: BTreeMap<NodeId, bool>,
     lists: NameLists,
-    /// Whether the state can record isolated nodes and plain HTTP ports.
+    /// Whether the state can record isolated nodes, public nodes and plain HTTP ports.
     #[serde(default, with = "Since::<5>")]
     has_level_5: bool,
 }
@@ -260,8 +262,23 @@ impl Publisher {
         if !serves_name {
             node.addresses.clear();
             node.plain_port = None;
+            node.is_public = false;
         }
         node
+    }
+
+    /// Clears `is_public` for the nodes that clients reach although probers do not. If probers reach no ingress, one
+    /// client clears all nodes, because a CDN may use only some of them.
+    fn record_selective_firewalls(&self, nodes: &mut DnsNodes) {
+        let admits_clients = |id: &NodeId, node: &DnsNode| {
+            node.is_unreached() && self.reports.get(id).is_some_and(|(_, report)| report.has_new_client)
+        };
+        let clears_all = !is_any_reached(nodes) && nodes.iter().any(|(id, node)| admits_clients(id, node));
+        for (id, node) in nodes {
+            if clears_all || admits_clients(id, node) {
+                node.is_public = false;
+            }
+        }
     }
 
     fn vote(&mut self, now: MonotonicTime, effects: &mut Vec<Effect>) {
@@ -272,13 +289,17 @@ impl Publisher {
             for (address, state) in &mut node.addresses {
                 // Probers learn of an address from the log, so a new one is not judged yet.
                 if self.agreed.nodes.get(id).is_some_and(|known| known.addresses.contains_key(address)) {
-                    *state = self.verdict(*id, *state, votes.get(&(*id, *address)).copied().unwrap_or_default(), now);
+                    let votes = votes.get(&(*id, *address)).copied().unwrap_or_default();
+                    *state = self.verdict(*id, *state, votes, now);
+                    // An address without probers also counts as reached, which proves nothing about its firewall.
+                    node.is_public |= self.agreed.has_level_5 && *state == AddressState::Reached && votes.reaching > 0;
                 }
             }
             if node != DnsNode::default() {
                 nodes.insert(*id, node);
             }
         }
+        self.record_selective_firewalls(&mut nodes);
         if nodes != self.agreed.nodes && !self.is_proposing {
             self.is_proposing = true;
             effects.push(Effect::Propose { nodes });

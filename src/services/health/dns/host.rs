@@ -133,6 +133,10 @@ impl DnsHost for SystemDnsHost {
         })
     }
 
+    fn watch_for_client(&self, is_watching: bool) -> bool {
+        postroad_ingress::watch_for_client(is_watching)
+    }
+
     fn run_command(&self, name: &str, addresses: &BTreeSet<IpAddr>) -> DnsFuture<Result<(), String>> {
         let joined = |is_ipv4: bool| {
             let family = addresses.iter().filter(|ip| ip.is_ipv4() == is_ipv4);

@@ -65,6 +65,45 @@ fn address_state_combines_probe_results_and_its_nodes_reports() {
 }
 
 #[test]
+fn node_is_public_from_a_successful_probe_until_a_client_passes_where_probers_fail() {
+    // A letter for each node: probers reach `+` and miss `-`, `c` is missed but has a new client, and `x` has not
+    // reported. In the last two columns, `p` is a public node.
+    for (what, symbols, has_level_5, before, expected) in [
+        ("probers reach the nodes", "+++", true, "...", "ppp"),
+        ("level 4 cannot record it", "+++", false, "...", "..."),
+        ("probers never reached the nodes", "---", true, "...", "..."),
+        ("the last host has no prober", "-xx", true, "...", "..."),
+        ("a firewall blocks everyone", "---", true, "ppp", "ppp"),
+        ("a CDN uses one of the nodes", "-c-", true, "ppp", "..."),
+        ("two of the nodes have a firewall", "+c-", true, "ppp", "p.p"),
+    ] {
+        let mut agreed = Agreed { has_level_5, ..Agreed::default() };
+        let mut reaches = BTreeMap::new();
+        for ((number, symbol), before) in (1..=3).zip(symbols.chars()).zip(before.chars()) {
+            let addresses = [(address(number), Unreached)].into();
+            let node = DnsNode { addresses, is_public: before == 'p', ..DnsNode::default() };
+            agreed.nodes.insert(NodeId(number.into()), node);
+            agreed.members.insert(NodeId(number.into()), true);
+            reaches.insert(address(number), symbol == '+');
+        }
+        let mut publisher = Publisher::new(false);
+        step(&mut publisher, 0, Event::StateChanged { agreed });
+        step(&mut publisher, 0, Event::LeadershipChanged { term: Some(1) });
+        for (number, symbol) in (1..).zip(symbols.chars()).filter(|(_, symbol)| *symbol != 'x') {
+            let has_new_client = symbol == 'c';
+            let report = IngressReport { reaches: reaches.clone(), has_new_client, ..IngressReport::default() };
+            step(&mut publisher, 15, Event::Reported { from: NodeId(number), report, peers: BTreeSet::new() });
+        }
+        let nodes = match step(&mut publisher, 15, Event::VoteTimer).pop() {
+            Some(Effect::Propose { nodes }) => nodes,
+            _ => publisher.agreed.nodes,
+        };
+        let found: String = nodes.values().map(|node| if node.is_public { 'p' } else { '.' }).collect();
+        assert_eq!(found, expected, "{what}");
+    }
+}
+
+#[test]
 fn plain_port_is_recorded_from_level_5_and_starts_with_the_verdict_on_the_tls_port() {
     let plain = SocketAddr::new(address(1).ip(), 80);
     for (has_level_5, expected) in [(false, None), (true, Some(Reached))] {
