@@ -12,7 +12,6 @@
 //! - `runtimes`: the process's tokio runtimes and threads
 //! - `signals`: stop and reload signals
 //! - `systemd`: notifications to the service manager
-//! - `tls_server`: the server side of TLS handshakes
 //! - [`parent_watch`]: detecting that the parent process has exited
 
 pub mod certificate;
@@ -34,8 +33,6 @@ pub mod parent_watch;
 pub mod runtimes;
 pub mod signals;
 pub mod systemd;
-#[doc(hidden)]
-pub mod tls_server;
 pub mod web;
 
 /// The path of the running binary, which stays valid after an update replaces the file.

@@ -1,5 +1,7 @@
 //! Loads this host's TLS server certificate, and reloads it when its files change.
 
+mod server;
+
 use std::{
     fs,
     os::unix::fs::{FileTypeExt as _, PermissionsExt as _},
@@ -18,7 +20,8 @@ use tokio_rustls::rustls::{
     sign,
 };
 
-use super::tls_server::TlsServer;
+#[doc(hidden)]
+pub use self::server::TlsServer;
 use crate::{
     config::Console,
     input::pem,

@@ -12,8 +12,8 @@ use postroad_cluster::{
     workload::listeners::Port,
 };
 use postroad_host::system::{
+    certificate::TlsServer,
     handover::kept::{self, Keeping},
-    tls_server::TlsServer,
 };
 use postroad_runtime::locks::lock;
 use tokio::{

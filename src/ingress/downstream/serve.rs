@@ -15,8 +15,8 @@ use std::{
 
 use hyper::StatusCode;
 use postroad_host::system::{
+    certificate::TlsServer,
     net::{keep_alive, receive::TcpConnection},
-    tls_server::TlsServer,
 };
 use postroad_runtime::locks::lock;
 use socket2::SockRef;

@@ -27,7 +27,7 @@ use postroad_cluster::{
 use postroad_host::{
     config::http::Http,
     output::{errors::Failure, format::now},
-    system::{certificate::CertifiedKey, tls_server::TlsServer},
+    system::certificate::{CertifiedKey, TlsServer},
 };
 use postroad_runtime::locks::{lock, read, write};
 use tokio::task::spawn_blocking;

@@ -169,7 +169,7 @@ pub(crate) const IMPORTS: &[Import] = &[
         allowed: &[
             "src/services/balancer/probe",
             "src/host/input/pem.rs",
-            "src/host/system/certificate.rs",
+            "src/host/system/certificate",
             "src/host/system/dial/tls.rs",
             "src/host/system/web.rs",
             "src/host/Cargo.toml",
@@ -398,7 +398,7 @@ pub(crate) const ORDER: &[Order] = &[
     Order {
         source: "src/ingress/",
         layers: &[
-            "held_bytes",
+            "client_watch held_bytes",
             "host http2_frames pages path read_ahead spelling",
             "tls",
             "access+downstream+gate+grpc+headers+http2_body+interim+proxy+tunnel+upstream",

@@ -8,16 +8,14 @@ use std::{fmt, io, sync::Arc};
 
 use postroad_transport::tls::crypto_provider;
 use tokio::io::{AsyncRead, AsyncWrite};
-use tokio_rustls::{
-    LazyConfigAcceptor,
-    rustls::{
-        Error, NamedGroup, ServerConfig,
-        crypto::CryptoProvider,
-        server::{Acceptor, ClientHello, ResolvesServerCert},
-        sign::CertifiedKey,
-    },
-    server::TlsStream,
+use tokio_rustls::rustls::{
+    Error, NamedGroup, ServerConfig,
+    crypto::CryptoProvider,
+    server::{Acceptor, ClientHello, ResolvesServerCert},
 };
+use tokio_rustls::{LazyConfigAcceptor, server::TlsStream};
+
+use super::CertifiedKey;
 
 /// The TLS settings of one port.
 #[derive(Clone, Debug)]
@@ -101,14 +99,12 @@ impl<F: Fn(Option<&str>) -> Option<Arc<CertifiedKey>> + Send + Sync> ResolvesSer
 
 #[cfg(test)]
 mod tests {
-    use tokio_rustls::{
-        TlsConnector,
-        rustls::{
-            ClientConfig, HandshakeKind, RootCertStore,
-            crypto::ring::kx_group::{SECP256R1, SECP384R1, X25519},
-            pki_types::PrivatePkcs8KeyDer,
-            version::{TLS12, TLS13},
-        },
+    use tokio_rustls::TlsConnector;
+    use tokio_rustls::rustls::{
+        ClientConfig, HandshakeKind, RootCertStore,
+        crypto::ring::kx_group::{SECP256R1, SECP384R1, X25519},
+        pki_types::PrivatePkcs8KeyDer,
+        version::{TLS12, TLS13},
     };
 
     use super::*;
