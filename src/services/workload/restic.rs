@@ -2,11 +2,13 @@
 //!
 //! - `process`: runs the program once, with limits
 //! - `progress`: detects a long run that has stalled
+//! - `cache`: removes corrupt files from restic's cache
 //! - `causes`: classifies failures
 //! - `integrity`: the commands that verify and repair a repository
 //! - `output`: parses restic's output
 //! - `tags`: the metadata stored in a snapshot's tags
 
+mod cache;
 mod causes;
 mod integrity;
 mod output;
@@ -236,7 +238,7 @@ impl Restic {
         // A separate home directory prevents restic from finding the credentials of the node's user.
         command.env("PATH", search_path()).env("TZ", "UTC").env("HOME", &own);
         let temporary = call.directory.and_then(Path::parent).map_or_else(|| own.join("tmp"), Path::to_owned);
-        command.env("RESTIC_CACHE_DIR", own.join("cache")).env("TMPDIR", temporary);
+        command.env("RESTIC_CACHE_DIR", own.join(cache::DIRECTORY)).env("TMPDIR", temporary);
         command.env("RESTIC_REPOSITORY", repository_with_login(&self.repository, &self.variables));
         command.env("RESTIC_PASSWORD", OsStr::from_bytes(self.password.expose()));
         command
@@ -264,7 +266,7 @@ impl Restic {
     }
 
     /// Runs a call once. Returns how it ended, and the last JSON document that it printed.
-    async fn run_for_json(&self, call: &Call<'_>) -> Result<(RunResult, Vec<u8>), BackupError> {
+    async fn run_once(&self, call: &Call<'_>) -> Result<(RunResult, Vec<u8>), BackupError> {
         let mut response = Vec::new();
         let keep_document = |line: &[u8]| {
             if output::is_result_document(line) {
@@ -272,6 +274,15 @@ impl Restic {
             }
         };
         let ended = self.run(call, keep_document).await?;
+        Ok((ended, response))
+    }
+
+    /// Runs a call, and repeats it if it has read a corrupt file from the cache, unless it stored a snapshot anyway.
+    async fn run_for_json(&self, call: &Call<'_>) -> Result<(RunResult, Vec<u8>), BackupError> {
+        let (ended, response) = self.run_once(call).await?;
+        if self.repair_cache(&ended).await && output::parse_backup(&response, WallTime(0)).is_none() {
+            return self.run_once(call).await;
+        }
         Ok((ended, response))
     }
 
@@ -351,7 +362,10 @@ impl Restic {
 
     /// Runs a backup, and removes the resulting snapshot if it is missing some files.
     async fn store(&self, call: &Call<'_>, taken: WallTime) -> Result<(RunResult, Option<MadeBackup>), BackupError> {
-        let (ended, response) = self.run_past_stale_locks(call).await?;
+        let (mut ended, mut response) = self.run_past_stale_locks(call).await?;
+        if integrity::shows_corrupt_index(&ended) && self.repair_index(&ended).await? {
+            (ended, response) = self.run_past_stale_locks(call).await?;
+        }
         let backup = output::parse_backup(&response, taken);
         if ended.outcome == Outcome::INCOMPLETE
             && let Some(backup) = &backup
@@ -421,7 +435,15 @@ impl Restic {
     pub(super) async fn contents(&self, snapshot: &str) -> Result<Contents, BackupError> {
         let call = Call::new(WorkKind::Awaited, &["ls", "--json", "--no-lock", checked_id(snapshot)?]);
         let mut listing = Listing::default();
-        let ended = self.run(&call, |line: &[u8]| listing.add(line)).await?;
+        let mut ended = self.run(&call, |line: &[u8]| listing.add(line)).await?;
+        if self.repair_cache(&ended).await {
+            listing = Listing::default();
+            ended = self.run(&call, |line: &[u8]| listing.add(line)).await?;
+        }
+        if self.repair_index(&ended).await? {
+            listing = Listing::default();
+            ended = self.run(&call, |line: &[u8]| listing.add(line)).await?;
+        }
         self.require_readable(&ended)?;
         listing.finish()
     }
@@ -465,7 +487,13 @@ impl Restic {
         if self.release >= EXCLUDES_ATTRIBUTES {
             call = call.with("--exclude-xattr=security.selinux");
         }
-        self.require_readable(&self.run_for_json(&call.with("--target").with(target)).await?.0)
+        call = call.with("--target").with(target);
+        let (mut ended, _) = self.run_for_json(&call).await?;
+        // restic looks up all blobs in the index before it writes a file, so the retry finds only empty directories.
+        if self.repair_index(&ended).await? {
+            (ended, _) = self.run_for_json(&call).await?;
+        }
+        self.require_readable(&ended)
     }
 }
 

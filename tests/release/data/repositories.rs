@@ -4,6 +4,7 @@ use std::{
     fs,
     os::unix::fs::{FileExt as _, PermissionsExt as _},
     path::{Path, PathBuf},
+    process::Command,
     thread::sleep,
     time::{Duration, Instant},
 };
@@ -57,6 +58,19 @@ impl Site {
         let directories = fs::read_dir(Path::new(&self.storage.location).join("workload-app/data")).unwrap();
         let packs = directories.flat_map(|directory| fs::read_dir(directory.unwrap().path()).unwrap());
         packs.map(|pack| pack.unwrap().path()).max_by_key(|pack| fs::metadata(pack).unwrap().len()).unwrap()
+    }
+
+    /// The files in a directory of the workload's repository.
+    fn repository_files(&self, directory: &str) -> Vec<PathBuf> {
+        let files = fs::read_dir(Path::new(&self.storage.location).join("workload-app").join(directory)).unwrap();
+        files.map(|file| file.unwrap().path()).collect()
+    }
+
+    /// Corrupts a file of the repository, and deletes the host's cache, which has an intact copy.
+    fn corrupt(&self, file: &Path) {
+        fs::set_permissions(file, fs::Permissions::from_mode(0o600)).unwrap();
+        fs::File::options().write(true).open(file).unwrap().write_all_at(b"bit rot", 40).unwrap();
+        fs::remove_dir_all(self.hosts().path("data-0/restic/cache")).unwrap();
     }
 
     #[track_caller]
@@ -166,6 +180,83 @@ fn a_corrupt_pack_is_found_by_reading_it() {
         }
         site.assert_healthy_and_restorable();
     }
+}
+
+#[test]
+fn a_damaged_index_fails_neither_a_restore_nor_a_backup() {
+    for restic in ["restic", "restic-newest"] {
+        let Some(site) = Site::start(restic) else { return };
+        let assert_restorable = |directory: &str| {
+            site.hosts().cli(0, &format!("workload restore app --at latest --to {directory}")).done();
+            site.run(&format!("cmp /srv/data/ledger {directory}/srv/data/ledger"));
+        };
+        site.corrupt(&site.repository_files("index")[0]);
+        assert_restorable("/srv/after-corruption");
+
+        // The next backup's own index lists its directories, but not the unchanged contents of the ledger.
+        let first_index = site.repository_files("index");
+        site.run("touch /srv/data/ledger");
+        site.hosts().cli(0, "backups run app").done();
+        for file in first_index {
+            fs::remove_file(file).unwrap();
+        }
+        assert_restorable("/srv/after-partial-loss");
+
+        for file in site.repository_files("index") {
+            fs::remove_file(file).unwrap();
+        }
+        assert_restorable("/srv/after-complete-loss");
+
+        site.corrupt(&site.repository_files("index")[0]);
+        site.hosts().cli(0, "backups run app").done();
+        site.assert_healthy_and_restorable();
+    }
+}
+
+#[test]
+fn backups_continue_after_a_snapshot_file_is_corrupted_and_the_alert_names_the_file() {
+    for restic in ["restic", "restic-newest"] {
+        let Some(site) = Site::start(restic) else { return };
+        let snapshot = site.repository_files("snapshots").remove(0);
+        site.corrupt(&snapshot);
+        site.write_new_data();
+        let backup = site.failed_backup("backups run app");
+        assert!(backup["failure"].is_null(), "{restic}: {backup}");
+        let advice = format!("move snapshots/{}", &snapshot.file_name().unwrap().to_str().unwrap()[..8]);
+        assert!(site.await_alert("BACKUP_CHECK_FAILED").to_string().contains(&advice), "{restic}: {backup}");
+
+        fs::remove_file(snapshot).unwrap();
+        site.hosts().cli(0, "backups repair app --yes").done();
+        site.assert_healthy_and_restorable();
+    }
+}
+
+#[test]
+fn a_corrupt_cache_on_the_host_hides_no_backup_and_fails_none() {
+    let Some(site) = Site::start("restic") else { return };
+    let cache = site.hosts().path("data-0/restic/cache");
+    let corrupt_cache = |kind: &str| {
+        let files = format!("{}/*/{kind}/*/*", cache.display());
+        let script = format!("for file in {files}; do echo bit rot | dd of=$file bs=1 seek=8 conv=notrunc; done");
+        assert!(Command::new("sh").args(["-ec", &script]).output().unwrap().status.success());
+    };
+    for kind in ["snapshots", "index", "data"] {
+        corrupt_cache(kind);
+        site.hosts().cli(0, &format!("workload restore app --at latest --to /srv/{kind}-restored")).done();
+        site.run(&format!("cmp /srv/data/ledger /srv/{kind}-restored/srv/data/ledger"));
+        corrupt_cache(kind);
+        site.hosts().cli(0, "backups run app").done();
+    }
+}
+
+#[test]
+fn links_in_a_restored_directory_do_not_lead_into_the_live_data() {
+    let Some(site) = Site::start("restic") else { return };
+    site.run("cd /srv/data; mkdir wal; ln -s /srv/data/wal pg_wal; ln -s /etc/hosts hosts");
+    site.hosts().cli(0, "backups run app").done();
+    site.assert_healthy_and_restorable();
+    let targets = site.run("cd /srv/restored/srv/data; readlink -f pg_wal; readlink hosts");
+    assert_eq!(targets.lines().collect::<Vec<_>>(), ["/srv/restored/srv/data/wal", "/etc/hosts"]);
 }
 
 #[test]

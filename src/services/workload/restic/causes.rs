@@ -56,13 +56,15 @@ impl RunResult {
         self.outcome == Outcome::Exited(0) && !self.has_left_snapshot()
     }
 
-    /// Whether a backup may have found that the previous snapshot refers to data which the repository has lost.
+    /// Whether a backup may have found that the previous snapshot refers to data which the repository has lost, or
+    /// could not find the previous snapshot because the file of any snapshot is corrupt.
     ///
     /// The JSON output of restic 0.14 leaves out the reason, and reports such a file exactly like an unreadable one.
     pub(super) fn may_have_damaged_parent(&self) -> bool {
         let phrases = ["not found in the repository index", "the repository could be damaged"];
         self.outcome == Outcome::INCOMPLETE
             || self.errors.iter().any(|line| phrases.iter().any(|phrase| line.contains(phrase)))
+            || self.errors.iter().any(|line| line.contains("Error loading snapshot ") && !is_access_error(line))
     }
 
     fn has_left_snapshot(&self) -> bool {

@@ -2,14 +2,18 @@
 
 use postroad_cluster::{
     printable::shortened,
-    workload::backup::{
-        BackupCause, BackupError, is_same_snapshot, is_snapshot_id,
-        verification::{Damage, DataPart},
+    workload::{
+        backup::{
+            BackupCause, BackupError, is_same_snapshot, is_snapshot_id,
+            verification::{Damage, DataPart},
+        },
+        limits::DATA_REASON_BYTES_MAX,
     },
 };
+use tokio::task::spawn_blocking;
 
 use super::{
-    Call, Restic, WorkKind,
+    Call, DIRECTORY, Restic, WorkKind, cache,
     causes::{self, Outcome, RunResult, failure},
     checked_id,
     output::Release,
@@ -24,7 +28,7 @@ const REPAIRS_PACKS: Release = Release(0, 17, 0);
 /// The maximum length of the quote from restic's first error. The rest of the alert has to fit next to it.
 const QUOTE_BYTES_MAX: usize = 240;
 
-/// restic's messages for missing or corrupt data. This list and the next two are in lower case.
+/// restic's messages for missing or corrupt data. This list and the next three are in lower case.
 const DAMAGE: &[&str] = &[
     "repository contains errors",
     "loadindex returned errors",
@@ -41,6 +45,9 @@ const CORRUPT_PACK: &[&str] = &["pack id does not match", "unexpected pack id", 
 /// The messages for corrupt data that do not identify a pack file.
 const CORRUPT_DATA: &[&str] =
     &["ciphertext verification failed", "invalid data returned", "invalid hash", "wrong data"];
+
+/// The messages for data that the index does not list. The data itself may be intact, if only an index file was lost.
+const NOT_INDEXED: &[&str] = &["not found in repository", "> not found", "unknown blob "];
 
 fn has_any(line: &str, phrases: &[&str]) -> bool {
     let line = line.to_lowercase();
@@ -77,12 +84,37 @@ fn found_damage(ended: &RunResult, secrets: Vec<String>) -> Option<Damage> {
     let has_corrupt_data = lines.iter().any(|line| has_any(line, CORRUPT_DATA) && !line.contains("<index/"));
     // A line that ends with a colon only introduces the next.
     let first = lines.iter().find(|line| !line.ends_with(':'))?;
+    let mut reason = causes::redacted(first, secrets);
+    if let Some(id) = corrupt_snapshot(first) {
+        reason = format!("{reason}. A repair cannot delete it, so first move snapshots/{id}* out of the repository");
+    }
     Some(Damage {
-        reason: shortened(&causes::redacted(first, secrets), QUOTE_BYTES_MAX),
+        reason: shortened(&reason, QUOTE_BYTES_MAX),
         incomplete: Vec::new(),
         is_located: corrupt_packs.is_empty() && !has_corrupt_data,
         corrupt_packs,
     })
+}
+
+/// Returns the start of a snapshot's id, if the line reports that its file is corrupt. `restic forget` ignores such a
+/// snapshot.
+fn corrupt_snapshot(line: &str) -> Option<&str> {
+    let (_, rest) = line.split_once("<snapshot/")?;
+    let (id, _) = rest.split_once('>')?;
+    (is_snapshot_id(id) && has_any(line, CORRUPT_DATA)).then_some(id)
+}
+
+/// Whether a run failed because an index file is corrupt. One such file fails every backup and every restore.
+pub(super) fn shows_corrupt_index(ended: &RunResult) -> bool {
+    matches!(ended.outcome, Outcome::Exited(1) | Outcome::Aborted)
+        && shows_damage(ended)
+        && final_errors(ended).iter().any(|line| line.contains("<index/"))
+}
+
+/// Whether a snapshot that could not be read may become readable once the index is rebuilt.
+fn may_need_new_index(ended: &RunResult) -> bool {
+    let is_not_indexed = final_errors(ended).iter().any(|line| has_any(line, NOT_INDEXED));
+    shows_corrupt_index(ended) || (!ended.has_succeeded() && is_not_indexed && shows_damaged_snapshot(ended))
 }
 
 /// Whether a snapshot could not be read because the repository has lost or corrupted some of its data.
@@ -124,6 +156,33 @@ impl Restic {
     pub(in crate::workload) async fn rebuild_index(&self) -> Result<(), BackupError> {
         let words: &[&str] = if self.release >= REPAIRS_INDEX { &["repair", "index"] } else { &["rebuild-index"] };
         self.run_and_read(Call::new(WorkKind::Background, words).with("--quiet")).await.map(drop)
+    }
+
+    /// Rebuilds the index if it may have made a run fail, and returns whether it did. This deletes no data, so it needs
+    /// no confirmation.
+    pub(super) async fn repair_index(&self, ended: &RunResult) -> Result<bool, BackupError> {
+        if !may_need_new_index(ended) {
+            return Ok(false);
+        }
+        tracing::warn!(repository = self.host, "rebuilding the damaged index of a backup repository");
+        if let Err(error) = self.rebuild_index().await {
+            let reason = format!("the repository's index is damaged, and could not be rebuilt: {}", error.reason);
+            return Err(BackupError::new(error.cause, shortened(&reason, DATA_REASON_BYTES_MAX - 1)));
+        }
+        Ok(true)
+    }
+
+    /// If a run has read corrupt data, removes the corrupt files from the cache. Returns whether there were any.
+    pub(super) async fn repair_cache(&self, ended: &RunResult) -> bool {
+        if !final_errors(ended).iter().any(|line| has_any(line, CORRUPT_DATA)) {
+            return false;
+        }
+        let directory = self.node.join(DIRECTORY).join(cache::DIRECTORY);
+        let removed = spawn_blocking(move || cache::remove_corrupt_files(&directory)).await.unwrap_or(0);
+        if removed > 0 {
+            tracing::warn!(removed, "removed corrupt files from restic's cache");
+        }
+        removed > 0
     }
 
     /// Salvages the intact blobs of these pack files, and deletes the files. restic leaves a copy of each in its working
