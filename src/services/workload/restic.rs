@@ -2,6 +2,7 @@
 //!
 //! - `process`: runs the program once, with limits
 //! - `progress`: detects a long run that has stalled
+//! - `retries`: repeats a run after fixing the cause of its failure
 //! - `cache`: removes corrupt files from restic's cache
 //! - `causes`: classifies failures
 //! - `integrity`: the commands that verify and repair a repository
@@ -14,6 +15,7 @@ mod integrity;
 mod output;
 mod process;
 mod progress;
+mod retries;
 mod tags;
 
 use std::{
@@ -35,7 +37,6 @@ use postroad_cluster::{
 };
 use postroad_core::time::WallTime;
 use postroad_trust::SecretValue;
-use rustix::time::{ClockId, clock_gettime};
 use tokio::{process::Command, task::spawn_blocking};
 
 pub use self::output::parse_snapshots;
@@ -47,7 +48,7 @@ pub(super) use self::{
 };
 use self::{
     causes::{Outcome, RunResult},
-    output::{Listing, Release},
+    output::Release,
 };
 
 /// The subdirectory of the data directory for restic's cache and temporary files.
@@ -61,9 +62,6 @@ const SPARSE_RESTORE_SINCE: Release = Release(0, 15, 0);
 
 /// The first version that can exclude an extended attribute from a restore.
 const EXCLUDES_ATTRIBUTES: Release = Release(0, 18, 0);
-
-/// restic considers a lock of this age stale without checking its process.
-const LOCK_STALE_AFTER: Duration = Duration::from_mins(30);
 
 /// The tag of the snapshots that count as backups.
 const TAG: &str = "postroad";
@@ -142,13 +140,6 @@ fn search_path() -> OsString {
     let path = env::var_os("PATH").unwrap_or_default();
     let absolute = env::join_paths(env::split_paths(&path).filter(|directory| directory.is_absolute()));
     absolute.ok().filter(|path| !path.is_empty()).unwrap_or_else(|| "/usr/local/bin:/usr/bin:/bin".into())
-}
-
-/// Whether the host booted so recently that `restic unlock` is unsafe. restic tests a recent lock from its own host by
-/// sending SIGHUP to the process id in the lock. After a reboot, that id may belong to another program.
-fn has_just_booted() -> bool {
-    let uptime = Duration::try_from(clock_gettime(ClockId::Boottime));
-    uptime.is_ok_and(|uptime| uptime < LOCK_STALE_AFTER)
 }
 
 /// Adds a REST server's credentials to the repository URL, because restic before 0.16.1 has no variables for them.
@@ -265,39 +256,6 @@ impl Restic {
         if ended.has_succeeded() { Ok(()) } else { Err(self.explain(ended)) }
     }
 
-    /// Runs a call once. Returns how it ended, and the last JSON document that it printed.
-    async fn run_once(&self, call: &Call<'_>) -> Result<(RunResult, Vec<u8>), BackupError> {
-        let mut response = Vec::new();
-        let keep_document = |line: &[u8]| {
-            if output::is_result_document(line) {
-                response = line.to_vec();
-            }
-        };
-        let ended = self.run(call, keep_document).await?;
-        Ok((ended, response))
-    }
-
-    /// Runs a call, and repeats it if it has read a corrupt file from the cache, unless it stored a snapshot anyway.
-    async fn run_for_json(&self, call: &Call<'_>) -> Result<(RunResult, Vec<u8>), BackupError> {
-        let (ended, response) = self.run_once(call).await?;
-        if self.repair_cache(&ended).await && output::parse_backup(&response, WallTime(0)).is_none() {
-            return self.run_once(call).await;
-        }
-        Ok((ended, response))
-    }
-
-    /// Runs a call. If the repository is locked, removes the stale locks of killed restic processes and retries once.
-    async fn run_past_stale_locks(&self, call: &Call<'_>) -> Result<(RunResult, Vec<u8>), BackupError> {
-        let (ended, response) = self.run_for_json(call).await?;
-        let is_locked = self.require_success(&ended).is_err_and(|error| error.cause == BackupCause::Locked);
-        if !is_locked || has_just_booted() {
-            return Ok((ended, response));
-        }
-        // `unlock` keeps every lock whose process may still be running. If it fails, the retry reports the lock.
-        self.run_for_json(&Call::new(WorkKind::Brief, &["unlock"])).await?;
-        self.run_for_json(call).await
-    }
-
     async fn run_and_read(&self, call: Call<'_>) -> Result<Vec<u8>, BackupError> {
         let (ended, response) = self.run_past_stale_locks(&call).await?;
         self.require_success(&ended)?;
@@ -362,10 +320,7 @@ impl Restic {
 
     /// Runs a backup, and removes the resulting snapshot if it is missing some files.
     async fn store(&self, call: &Call<'_>, taken: WallTime) -> Result<(RunResult, Option<MadeBackup>), BackupError> {
-        let (mut ended, mut response) = self.run_past_stale_locks(call).await?;
-        if integrity::shows_corrupt_index(&ended) && self.repair_index(&ended).await? {
-            (ended, response) = self.run_past_stale_locks(call).await?;
-        }
+        let (ended, response) = self.run_backup(call).await?;
         let backup = output::parse_backup(&response, taken);
         if ended.outcome == Outcome::INCOMPLETE
             && let Some(backup) = &backup
@@ -434,16 +389,7 @@ impl Restic {
     /// Lists a snapshot's files, and rejects the snapshot if it is not safe to restore.
     pub(super) async fn contents(&self, snapshot: &str) -> Result<Contents, BackupError> {
         let call = Call::new(WorkKind::Awaited, &["ls", "--json", "--no-lock", checked_id(snapshot)?]);
-        let mut listing = Listing::default();
-        let mut ended = self.run(&call, |line: &[u8]| listing.add(line)).await?;
-        if self.repair_cache(&ended).await {
-            listing = Listing::default();
-            ended = self.run(&call, |line: &[u8]| listing.add(line)).await?;
-        }
-        if self.repair_index(&ended).await? {
-            listing = Listing::default();
-            ended = self.run(&call, |line: &[u8]| listing.add(line)).await?;
-        }
+        let (ended, listing) = self.run_listing(&call).await?;
         self.require_readable(&ended)?;
         listing.finish()
     }
@@ -488,11 +434,7 @@ impl Restic {
             call = call.with("--exclude-xattr=security.selinux");
         }
         call = call.with("--target").with(target);
-        let (mut ended, _) = self.run_for_json(&call).await?;
-        // restic looks up all blobs in the index before it writes a file, so the retry finds only empty directories.
-        if self.repair_index(&ended).await? {
-            (ended, _) = self.run_for_json(&call).await?;
-        }
+        let ended = self.run_restore(&call).await?;
         self.require_readable(&ended)
     }
 }
