@@ -389,8 +389,13 @@ impl Restic {
     /// Lists a snapshot's files, and rejects the snapshot if it is not safe to restore.
     pub(super) async fn contents(&self, snapshot: &str) -> Result<Contents, BackupError> {
         let call = Call::new(WorkKind::Awaited, &["ls", "--json", "--no-lock", checked_id(snapshot)?]);
-        let (ended, listing) = self.run_listing(&call).await?;
+        let (ended, mut listing) = self.run_listing(&call).await?;
         self.require_readable(&ended)?;
+        if let Some(id) = listing.ambiguous_snapshot() {
+            let call = Call::new(WorkKind::Awaited, &["ls", "--quiet", "--no-lock", id]);
+            let ended = self.run(&call, |line: &[u8]| listing.add_plain(line)).await?;
+            self.require_readable(&ended)?;
+        }
         listing.finish()
     }
 

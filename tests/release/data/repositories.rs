@@ -260,6 +260,21 @@ fn links_in_a_restored_directory_do_not_lead_into_the_live_data() {
 }
 
 #[test]
+fn names_that_differ_only_in_invalid_utf8_are_restored() {
+    for restic in ["restic", "restic-newest"] {
+        let Some(site) = Site::start(restic) else { return };
+        let names = r"link=$(printf 'caf\350'); other=$(printf 'caf\351')";
+        site.run(&format!("{names}; cd /srv/data; ln -s ledger $link.csv; echo file >$other.csv"));
+        site.run(&format!("{names}; cd /srv/data; ln -s . $link; mkdir $other; echo nested >$other/file"));
+        site.hosts().cli(0, "backups run app").done();
+        site.assert_healthy_and_restorable();
+        let read = "readlink $link.csv; readlink $link; cat $other.csv $other/file";
+        let restored = site.run(&format!("{names}; cd /srv/restored/srv/data; {read}"));
+        assert_eq!(restored.lines().collect::<Vec<_>>(), ["ledger", ".", "file", "nested"], "{restic}");
+    }
+}
+
+#[test]
 fn backups_that_were_deleted_from_outside_are_not_reported() {
     let Some(site) = Site::start("restic") else { return };
     for workload in [Some("app"), None] {

@@ -144,18 +144,46 @@ pub(super) fn parse_file(line: &[u8]) -> Option<(String, u64)> {
     Some((path?, size.unwrap_or(0)))
 }
 
+/// The hashes of the paths of symbolic links, and of all other paths.
+#[derive(Default)]
+struct Paths {
+    links: BTreeSet<u64>,
+    others: Vec<u64>,
+    count: usize,
+}
+
+impl Paths {
+    fn add(&mut self, hash: u64, is_link: bool) {
+        self.count += 1;
+        if is_link {
+            self.links.insert(hash);
+        } else {
+            self.others.push(hash);
+        }
+    }
+
+    fn has_link_collision(&self) -> bool {
+        self.others.iter().any(|hash| self.links.contains(hash))
+    }
+}
+
 /// Collects and validates the output of `ls`.
 ///
 /// restic rejects names that escape their directory. However, a forged snapshot can contain a symbolic link and another
 /// entry with the same name, and restic might follow that link with the node's privileges.
+///
+/// `ls --json` replaces invalid UTF-8 with U+FFFD, so different names can look the same. Plain `ls` prints the original
+/// bytes, and decides those cases. A name with a newline can add lines to that output, but cannot hide a duplicate.
 #[derive(Default)]
 pub(super) struct Listing {
     id: Option<String>,
     bytes: u64,
     hasher: RandomState,
-    /// The hashes of the paths of symbolic links, and of all other paths.
-    links: BTreeSet<u64>,
-    others: Vec<u64>,
+    exact: Paths,
+    /// The paths that contain U+FFFD.
+    lossy: Paths,
+    /// The hashes of the lines of plain `ls` that are not ASCII. Every lossy path has at least one such line.
+    plain_lines: BTreeSet<u64>,
     is_unreadable: bool,
 }
 
@@ -165,13 +193,9 @@ impl Listing {
             return;
         }
         match serde_json::from_slice(line) {
-            Ok(Entry { path: Some(path), kind, size, .. }) if self.links.len() + self.others.len() < ENTRIES_MAX => {
-                let hash = self.hasher.hash_one(&path);
-                if kind.as_deref() == Some("symlink") {
-                    self.links.insert(hash);
-                } else {
-                    self.others.push(hash);
-                }
+            Ok(Entry { path: Some(path), kind, size, .. }) if self.exact.count + self.lossy.count < ENTRIES_MAX => {
+                let paths = if path.contains(char::REPLACEMENT_CHARACTER) { &mut self.lossy } else { &mut self.exact };
+                paths.add(self.hasher.hash_one(&path), kind.as_deref() == Some("symlink"));
                 self.bytes = self.bytes.saturating_add(size.unwrap_or(0));
             }
             Ok(Entry { id: Some(id), path: None, .. }) if self.id.is_none() && is_snapshot_id(&id) => {
@@ -181,9 +205,25 @@ impl Listing {
         }
     }
 
+    /// Returns the snapshot's full id, if only plain `ls` can show whether the snapshot is safe.
+    pub(super) fn ambiguous_snapshot(&self) -> Option<&str> {
+        if self.lossy.has_link_collision() { self.id.as_deref() } else { None }
+    }
+
+    /// Adds a line of plain `ls` output.
+    pub(super) fn add_plain(&mut self, line: &[u8]) {
+        if line.is_ascii() {
+            return;
+        }
+        if self.plain_lines.len() >= ENTRIES_MAX || !self.plain_lines.insert(self.hasher.hash_one(line)) {
+            self.is_unreadable = true;
+        }
+    }
+
     pub(super) fn finish(self) -> Result<Contents, BackupError> {
         let advice = "Choose another restore point from the list";
-        if self.is_unreadable || self.others.iter().any(|hash| self.links.contains(hash)) {
+        let is_ambiguous = self.lossy.has_link_collision() && self.plain_lines.len() < self.lossy.count;
+        if self.is_unreadable || self.exact.has_link_collision() || is_ambiguous {
             let what = "that backup was not restored, because Postroad could not have written its file list";
             return Err(failure(BackupCause::Other, what, advice));
         }
@@ -271,5 +311,34 @@ mod tests {
         assert_eq!(listed(&[snapshot, directory, &forged]), Err(BackupCause::Other));
         assert_eq!(listed(&[snapshot, &link[..20]]), Err(BackupCause::Other));
         assert_eq!(listed(&[]), Err(BackupCause::Absent));
+    }
+
+    #[test]
+    fn accepts_paths_that_look_the_same_in_json_only_if_their_bytes_differ() {
+        let cases: [(&str, &[u8], bool); 8] = [
+            (r"/a\ufffd", b"/a\xe8\n/a\xe9\n", true),
+            (r"/a\ufffd", b"/a\xe8\n/a\xef\xbf\xbd\n", true),
+            (r"/a\ufffd", b"/a\xe8\n/a\xe8\n", false),
+            // The plain list is missing or incomplete.
+            (r"/a\ufffd", b"", false),
+            (r"/a\ufffd", b"/a\xe8\n", false),
+            // A newline adds a line that looks like another name.
+            (r"/a\ufffd", b"/a\xe8\n/a\xe8\n/b\n/a\xe9\n", false),
+            (r"/a\ufffd\n\ufffd", b"/a\xe8\n\xe9\n/a\xe8\n\xe9\n", false),
+            // The plain list never overrides a collision of valid names.
+            ("/a", b"/a\xe8\n/a\xe9\n", false),
+        ];
+        for (path, plain, is_accepted) in cases {
+            let mut listing = Listing::default();
+            listing.add(br#"{"id":"9c0614de"}"#);
+            for kind in ["symlink", "dir"] {
+                listing.add(format!(r#"{{"type":"{kind}","path":"{path}"}}"#).as_bytes());
+            }
+            assert_eq!(listing.ambiguous_snapshot().is_some(), path != "/a");
+            for line in plain.split_inclusive(|byte| *byte == b'\n') {
+                listing.add_plain(line);
+            }
+            assert_eq!(listing.finish().is_ok(), is_accepted, "{}", plain.escape_ascii());
+        }
     }
 }
