@@ -198,8 +198,8 @@ backup)
     # list.
     while IFS= read -r variable; do export "${variable?}"; done
     new=$(mktemp)
-    # Release the lock: this step only reads, so a corrected command need not wait for it. Newer versions of restic
-    # retry a wrong address for 15 minutes.
+    # Release the lock: this step does not change the host, so a corrected command need not wait for it. Newer versions
+    # of restic retry a wrong address for 15 minutes. An index rebuild locks the repository despite --no-lock.
     exec 9>&-
     output=$(timeout 60 restic --no-cache --no-lock "$@" 2>&1 >"$new") ||
         fail "${output:-the backup location did not respond within 60 s}"

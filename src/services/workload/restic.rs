@@ -39,7 +39,6 @@ use postroad_core::time::WallTime;
 use postroad_trust::SecretValue;
 use tokio::{process::Command, task::spawn_blocking};
 
-pub use self::output::parse_snapshots;
 pub(super) use self::{
     causes::failure,
     output::Contents,
@@ -49,6 +48,10 @@ pub(super) use self::{
 use self::{
     causes::{Outcome, RunResult},
     output::Release,
+};
+pub use self::{
+    integrity::{index_rebuild_arguments, suggests_damaged_index},
+    output::parse_snapshots,
 };
 
 /// The subdirectory of the data directory for restic's cache and temporary files.

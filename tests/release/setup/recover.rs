@@ -310,6 +310,30 @@ fn a_restored_cluster_has_the_backup_settings_from_its_backup() {
     datacenter.run(LAPTOP, "postroad backups run");
 }
 
+#[test]
+fn a_damaged_index_of_the_cluster_repository_is_rebuilt() {
+    let corrupt = "for file in *; do echo bit rot | dd of=$file bs=1 seek=40 conv=notrunc; done";
+    for (restic, damage) in [("restic", corrupt), ("restic-newest", "rm ./*")] {
+        let Some(found) = programs::find(&[restic]) else { return };
+        let Some(datacenter) = Datacenter::start(2) else { return };
+        datacenter.copy_to_laptop(&found[0], "restic");
+        for server in datacenter.servers() {
+            datacenter.run(LAPTOP, &format!("ssh root@{server} 'install /dev/stdin /usr/bin/restic' <restic"));
+        }
+        datacenter.run(LAPTOP, &format!("postroad setup harbour root@ams-1 {UNATTENDED}"));
+        datacenter.run("ams-1", "mkdir /srv/backups");
+        let place = "/srv/backups --key-file backup.key";
+        datacenter.run(LAPTOP, &format!("postroad backups set {place}"));
+        datacenter.run(LAPTOP, "ssh root@ams-1 tar -C /srv -c backups | ssh root@fra-1 tar -C /srv -x");
+        datacenter.run("fra-1", &format!("cd /srv/backups/cluster/index && {damage}"));
+
+        lose(&datacenter, &["ams-1"]);
+        let command = format!("postroad recover harbour --off ams-1=root@fra-1 --backups {place} {UNATTENDED} 2>&1");
+        let output = datacenter.run(LAPTOP, &command);
+        assert!(output.contains("rebuilding the damaged index"), "{restic}: {output}");
+    }
+}
+
 /// The workload is stopped, because loading its images would need more space in the node's data directory.
 #[test]
 fn a_volume_is_restored_on_a_new_host_whose_data_directory_is_too_small_for_it() {

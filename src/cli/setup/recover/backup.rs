@@ -21,7 +21,9 @@ use postroad_host::{
     input,
     output::{errors::Failure, format::now},
 };
-use postroad_services::workload::{parse_snapshots, repository_with_login};
+use postroad_services::workload::{
+    index_rebuild_arguments, parse_snapshots, repository_with_login, suggests_damaged_index,
+};
 use postroad_trust::Authority;
 
 use super::plan::{RecoveryPlan, refused};
@@ -39,6 +41,10 @@ use crate::cli::{
         shell::{self, print_progress},
     },
 };
+
+const REBUILD_HINT: &str = "The rebuild needs permission to write and delete files at the backup location. If a lost \
+                            host left a lock, run restic unlock on the cluster repository once the lock is 30 minutes \
+                            old. Then run the same command again";
 
 #[derive(Debug, Args)]
 pub(super) struct BackupSource {
@@ -149,6 +155,20 @@ impl BackupSource {
             let facts = shell::run(target, what, step, lines.as_bytes())?;
             facts.bytes("backup").ok_or_else(|| shell::failed(target, what, b"no backup was received"))
         };
+        let dump = |snapshot: &str| {
+            let step = ["backup", "dump", snapshot, "/cluster.backup"];
+            match restic(&step) {
+                Err(failure) if suggests_damaged_index(&failure.message) => {}
+                result => return result,
+            }
+            // This deletes no data, so it needs no confirmation.
+            print_progress(&format!("{target}: rebuilding the damaged index of the cluster's backups"));
+            let mut rebuild = vec!["backup"];
+            rebuild.extend(index_rebuild_arguments(&restic(&["backup", "version"])?));
+            shell::run(target, "rebuild the damaged index of the cluster's backups", &rebuild, lines.as_bytes())
+                .map_err(|failure| failure.hint(REBUILD_HINT))?;
+            restic(&step)
+        };
         let listed = parse_snapshots(&restic(&["backup", "snapshots", "--json", "--tag=postroad"])?);
         let snapshots = listed.ok_or_else(|| shell::failed(target, what, b"could not parse restic's snapshot list"))?;
         let Some(chosen) = latest_for_recovery(snapshots.clone(), fingerprint, now()) else {
@@ -156,7 +176,7 @@ impl BackupSource {
             return Err(refused(message, "Check --backups and --authority"));
         };
         for successor in possible_successors(&snapshots, fingerprint, &chosen, now()) {
-            let bytes = restic(&["backup", "dump", &successor.id, "/cluster.backup"])?;
+            let bytes = dump(&successor.id)?;
             let opened = file::open_with_key(&bytes, place, Some(key_file));
             if opened.is_ok_and(|(document, _)| document.cluster == *cluster) {
                 return Err(replaced_authority(cluster, &chosen.id[..8], &successor.id[..8]));
@@ -171,7 +191,7 @@ impl BackupSource {
                 &other.id[..8]
             ));
         }
-        restic(&["backup", "dump", &chosen.id, "/cluster.backup"])
+        dump(&chosen.id)
     }
 }
 

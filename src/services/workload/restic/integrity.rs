@@ -117,6 +117,23 @@ fn may_need_new_index(ended: &RunResult) -> bool {
     shows_corrupt_index(ended) || (!ended.has_succeeded() && is_not_indexed && shows_damaged_snapshot(ended))
 }
 
+/// Whether the errors of a failed read show that rebuilding the index may help. This is for `recover`, which runs
+/// restic on a host that has no node yet.
+#[must_use]
+pub fn suggests_damaged_index(errors: &str) -> bool {
+    may_need_new_index(&RunResult { outcome: Outcome::Exited(1), errors: errors.lines().map(str::to_owned).collect() })
+}
+
+/// Returns the restic command that rebuilds the index, given the output of `restic version`.
+#[must_use]
+pub fn index_rebuild_arguments(version: &[u8]) -> &'static [&'static str] {
+    rebuild_arguments(Release::parse(version).unwrap_or(REPAIRS_INDEX))
+}
+
+fn rebuild_arguments(release: Release) -> &'static [&'static str] {
+    if release >= REPAIRS_INDEX { &["repair", "index", "--quiet"] } else { &["rebuild-index", "--quiet"] }
+}
+
 /// Whether a snapshot could not be read because the repository has lost or corrupted some of its data.
 fn shows_damaged_snapshot(ended: &RunResult) -> bool {
     // A lost pack file causes one of two messages. Once the index has been rebuilt, restic no longer looks for the
@@ -154,8 +171,7 @@ impl Restic {
     }
 
     pub(in crate::workload) async fn rebuild_index(&self) -> Result<(), BackupError> {
-        let words: &[&str] = if self.release >= REPAIRS_INDEX { &["repair", "index"] } else { &["rebuild-index"] };
-        self.run_and_read(Call::new(WorkKind::Background, words).with("--quiet")).await.map(drop)
+        self.run_and_read(Call::new(WorkKind::Background, rebuild_arguments(self.release))).await.map(drop)
     }
 
     /// Rebuilds the index if it may have made a run fail, and returns whether it did. This deletes no data, so it needs
@@ -228,6 +244,24 @@ impl Restic {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    /// What `restic dump` prints in 0.14.0 and 0.18.1, with shorter ids.
+    #[test]
+    fn only_errors_about_the_index_suggest_rebuilding_it() {
+        for (errors, expected) in [
+            ("Fatal: load <index/f5c61cc5d0>: invalid data returned", true),
+            ("LoadRaw(<index/f5c61cc5d0>): invalid data returned", true),
+            ("cannot dump file: id 22f2d2d3c28f not found in repository", true),
+            ("Fatal: loading tree for snapshot \"fd4a5470\" failed: id 60d2ecabe809 not found in repository", true),
+            ("Load(<index/f5c61cc5d0>, 0, 0) failed: dial tcp 127.0.0.1:8333: connect: connection refused", false),
+            ("Fatal: wrong password or no key found", false),
+            ("the backup location did not respond within 60 s", false),
+        ] {
+            assert_eq!(suggests_damaged_index(errors), expected, "{errors}");
+        }
+        assert_eq!(index_rebuild_arguments(b"restic 0.14.0 compiled with go1.19.8")[0], "rebuild-index");
+        assert_eq!(index_rebuild_arguments(b"restic 0.18.1 compiled with go1.25.1")[0], "repair");
+    }
 
     /// What restic 0.14.0 and 0.18.1 print, with shorter ids and paths.
     #[test]
