@@ -87,7 +87,7 @@ impl Restore {
             && when == Selector::Id(restore.moment.clone())
             && restore.directory == self.to
         {
-            return follow::follow(context, response, status, restore.id, self.detach);
+            return follow::follow(context, response, status, restore.id, self.to.as_deref(), self.detach);
         }
         let standby = standby.filter(|_| self.to.is_none());
         status.check_host_for_restore(standby.unwrap_or(host))?;
@@ -100,7 +100,7 @@ impl Restore {
             if !self.is_same_restore(restore, &when, &points) {
                 return Err(in_progress(&self.workload, restore));
             }
-            return follow::follow(context, response, status, restore.id, self.detach);
+            return follow::follow(context, response, status, restore.id, self.to.as_deref(), self.detach);
         }
         let point = moments::choose(&points, &when)?;
         // A promotion gives the same data, and needs no disk space.
@@ -178,7 +178,7 @@ impl Restore {
         let (accepted, response) = context.call(endpoint::WORKLOAD_RESTORE.with(name, &order))?;
         let running = accepted.status.as_ref().and_then(|status| status.restore.as_ref());
         let id = running.map(|restore| restore.id).or(accepted.entry).unwrap_or(accepted.as_of);
-        let mut output = follow::follow(context, response, status, id, self.detach)?;
+        let mut output = follow::follow(context, response, status, id, self.to.as_deref(), self.detach)?;
         output.data["moment"] = json!(point);
         output.warnings.extend(volatile_losses(status, point));
         output.warnings.extend(skipped.map(|skipped| skipped.advice));

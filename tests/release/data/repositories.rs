@@ -260,6 +260,17 @@ fn links_in_a_restored_directory_do_not_lead_into_the_live_data() {
 }
 
 #[test]
+fn only_a_restore_to_a_directory_warns_that_a_database_could_reach_the_live_data() {
+    let Some(site) = Site::start("restic") else { return };
+    for (flags, expected) in [("--yes", false), ("--to /srv/followed", true), ("--to /srv/detached --detach", true)] {
+        let restore = site.hosts().cli(0, &format!("workload restore app --at latest {flags}"));
+        assert_eq!(restore.exit, 0, "{}", restore.text);
+        let warnings = restore.json["warnings"].to_string();
+        assert_eq!(warnings.contains("to a machine outside the cluster"), expected, "{flags}: {warnings}");
+    }
+}
+
+#[test]
 fn names_that_differ_only_in_invalid_utf8_are_restored() {
     for restic in ["restic", "restic-newest"] {
         let Some(site) = Site::start(restic) else { return };

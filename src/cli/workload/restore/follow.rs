@@ -41,17 +41,31 @@ fn continuation_hint(name: &Name, what: &str) -> String {
     )
 }
 
-/// Follows the restore that log entry `id` started. `first` describes the workload's initial state.
+/// Warns about the files that `--to` writes. Any data may refer to the live files in ways that Postroad cannot detect,
+/// such as a path in a configuration file or in PostgreSQL's write-ahead log, so the warning is unconditional.
+fn live_data_warning(name: &Name, directory: &str) -> String {
+    format!(
+        "a database that you start on the files in {directory} can overwrite the live data of {name}, because links \
+         and paths in those files may still point to it. Copy the files to a machine outside the cluster, and start \
+         the database there"
+    )
+}
+
+/// Follows the restore that log entry `id` started. `first` describes the workload's initial state, and `directory` is
+/// the value of `--to`.
 pub(super) fn follow(
     context: &Context,
     first: Output,
     before: &WorkloadStatus,
     id: u64,
+    directory: Option<&str>,
     detach: bool,
 ) -> Result<Output, Failure> {
     let name = &before.name;
+    let warning = directory.filter(|_| before.has_data).map(|directory| live_data_warning(name, directory));
     if detach {
-        return Ok(Outcome::Detached.mark(Output { human: continuation_hint(name, "The restore continues"), ..first }));
+        let detached = Output { human: continuation_hint(name, "The restore continues"), ..first };
+        return Ok(Outcome::Detached.mark(detached.warn(warning)));
     }
     let interrupt = Interrupt::catch(context.global.json);
     let output = ProgressOutput::new(context.style, context.global.json);
@@ -64,7 +78,8 @@ pub(super) fn follow(
             } else {
                 format!("The command was interrupted. Check the current state: postroad workload data {name}")
             };
-            interrupt.prepare(Outcome::Interrupted.mark(Output { human: format!("\n{human}"), ..view.answer.clone() }));
+            let interrupted = Output { human: format!("\n{human}"), ..view.answer.clone() };
+            interrupt.prepare(Outcome::Interrupted.mark(interrupted.warn(warning.clone())));
             if let Some(step) = step(&view.workload, id)
                 && step != printed
             {
@@ -76,7 +91,10 @@ pub(super) fn follow(
         Progress::Queued(_) => {}
     });
     drop(interrupt);
-    build_result(context, followed?, before)
+    let followed = followed?;
+    let has_failed = followed.ended.as_ref().is_some_and(|ended| ended.failure.is_some());
+    let result = build_result(context, followed, before)?;
+    Ok(if has_failed { result } else { result.warn(warning) })
 }
 
 /// Returns what the restore is currently waiting for.
