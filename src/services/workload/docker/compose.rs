@@ -5,6 +5,7 @@
 //! - `tool`: finds and runs the Compose tool
 //! - `messages`: redacts the tool's errors and warnings
 //! - `files`: reads a project from its files
+//! - `implicit`: asks the tool about the defaults that a model leaves out
 //! - `omitted`: finds files that plain `docker compose` would also read
 //! - `unset`: rejects an update that overwrites settings with unset variables
 //! - `round_trip`: makes the tool's output valid as its input
@@ -19,12 +20,13 @@
 
 mod drift;
 mod files;
+mod implicit;
 mod messages;
 mod omitted;
 mod origin;
 mod project;
 pub(super) mod replica;
-mod round_trip;
+pub(super) mod round_trip;
 pub(super) mod running;
 pub(super) mod services;
 mod shell;

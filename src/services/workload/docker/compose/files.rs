@@ -72,7 +72,8 @@ impl Tool {
     pub(super) async fn resolved_hashes(&self, options: &[&str], model: &Value) -> Option<BTreeMap<String, String>> {
         let hash_arguments = ["--project-directory=/", "--env-file=/dev/null", "--file=-", "config", "--hash", "*"];
         let arguments: Vec<OsString> = options.iter().chain(&hash_arguments).map(OsString::from).collect();
-        let result = self.read(&arguments, &model.to_string().replace('$', "$$"), false).await.ok()?;
+        let input = round_trip::with_numbers(model).to_string().replace('$', "$$");
+        let result = self.read(&arguments, &input, false).await.ok()?;
         Some(read_hashes(&result.output))
     }
 }
@@ -141,6 +142,7 @@ impl Source<'_> {
     pub(super) async fn project(&self, found: &mut Description, model: &Value, lines: &Lines) -> Option<Project> {
         let variables = self.variables(model).await.map_err(|error| self.add_tool_error(found, error)).ok()?;
         let project = project::read(found, model, lines, &variables);
+        self.name_built_images(found, model).await.map_err(|error| self.add_tool_error(found, error)).ok()?;
         if found.obstacles.is_empty() {
             round_trip::check(self.tool, found, &project).await;
         }
@@ -180,13 +182,18 @@ impl Source<'_> {
             return Ok(Value::Null);
         }
         let query_model = json!({ "name": "a", "services": { "a": { "image": "a", "environment": requested } } });
+        let (mut response, _) = self.canonical(self.query_arguments(), &query_model.to_string()).await?;
+        Ok(response.pointer_mut("/services/a/environment").map_or_default(Value::take))
+    }
+
+    /// Returns the arguments with which the tool reads a model from its input, in the project's environment.
+    pub(super) fn query_arguments(&self) -> Vec<OsString> {
         let mut arguments = self.arguments(&[PathBuf::from("-")], &[]);
         if self.running.is_none() {
             let directory = self.files.first().and_then(|file| file.parent()).unwrap_or(Path::new(""));
             arguments.push(option("--project-directory", &Path::new(".").join(directory)));
         }
-        let (mut response, _) = self.canonical(arguments, &query_model.to_string()).await?;
-        Ok(response.pointer_mut("/services/a/environment").map_or_default(Value::take))
+        arguments
     }
 
     pub(super) async fn canonical(
@@ -212,7 +219,7 @@ impl Source<'_> {
         arguments
     }
 
-    fn add_tool_error(&self, found: &mut Description, error: ToolError) {
+    pub(super) fn add_tool_error(&self, found: &mut Description, error: ToolError) {
         match error {
             ToolError::Missing(reason) if self.tool.is_remote => {
                 let hint = "Install Docker Compose 2 or later on this machine. Docker itself is needed only for \

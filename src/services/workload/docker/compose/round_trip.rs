@@ -9,6 +9,7 @@ use serde_json::{Value, json};
 use super::tool::{Tool, ToolError};
 use crate::workload::docker::{
     definition::contents::Project,
+    inspect::text,
     obstacles::{COMPOSE_UNSUPPORTED, Findings as _},
 };
 
@@ -31,6 +32,21 @@ pub(super) fn repair(model: &mut Value) {
     }
 }
 
+/// Converts the sizes that Compose 2 prints as strings but may only accept as numbers, such as a swap limit of -1.
+///
+/// This applies to the tool's input instead of the definition, because a service's settings digest must stay the same.
+pub(crate) fn with_numbers(model: &Value) -> Value {
+    let mut model = model.clone();
+    for service in values_at(&mut model, "/services") {
+        for key in ["mem_swappiness", "memswap_limit"] {
+            if let Ok(number) = text(&service[key]).parse::<i64>() {
+                service[key] = json!(number);
+            }
+        }
+    }
+    model
+}
+
 fn values_at<'a>(value: &'a mut Value, pointer: &str) -> impl Iterator<Item = &'a mut Value> + use<'a> {
     value.pointer_mut(pointer).and_then(Value::as_object_mut).into_iter().flat_map(|object| object.values_mut())
 }
@@ -42,7 +58,7 @@ pub(super) async fn check(tool: &Tool, found: &mut Description, project: &Projec
     for service in services.values_mut() {
         service.insert("image".to_owned(), json!("a"));
     }
-    let model = json!({ "name": "a", "services": services, "networks": project.own_networks });
+    let model = with_numbers(&json!({ "name": "a", "services": services, "networks": project.own_networks }));
     let arguments = ["--project-directory=/", "--env-file=/dev/null", "--file=-", "config", "--quiet"];
     let result = tool.read(&arguments.map(OsString::from), &model.to_string().replace('$', "$$"), false).await;
     if let Err(ToolError::Failed(reason)) = result

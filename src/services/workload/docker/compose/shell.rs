@@ -35,8 +35,8 @@ const PROXIES: [(&str, &str); 5] = [
 const CONFIG_BYTES_MAX: u64 = 1 << 20;
 
 impl Source<'_> {
-    /// Adds the proxy settings and relative paths to a model. If the tool fails, records an obstacle and returns
-    /// `None`.
+    /// Adds the proxy settings, `create_host_path` and relative paths to a model. If the tool fails, records an
+    /// obstacle and returns `None`.
     pub(super) async fn complete(&self, found: &mut Description, options: &[&str], model: &mut Value) -> Option<()> {
         if self.running.is_none() && !self.tool.is_remote {
             add_proxies(model, &own_proxies());
@@ -44,6 +44,7 @@ impl Source<'_> {
         if binds(model).next().is_none() {
             return Some(());
         }
+        self.add_create_host_path(model).await.map_err(|error| self.add_tool_error(found, error)).ok()?;
         let default_directory =
             || Path::new(".").join(self.files.first().and_then(|file| file.parent()).unwrap_or(Path::new("")));
         let directory = self.running.as_ref().map_or_else(default_directory, |(_, directory)| directory.clone());

@@ -19,7 +19,7 @@ use tokio::{
     time::timeout,
 };
 
-use super::messages;
+use super::{messages, round_trip};
 use crate::workload::docker::{client::Client, images::local::run_build};
 
 const PROGRAM: &str = "docker-compose";
@@ -154,7 +154,7 @@ impl Tool {
                 "-",
             ]);
             command.args(["create", "--pull", "never", "--no-build", "--no-recreate"]);
-            self.finish(command, &model.to_string(), CREATE_TIMEOUT).await
+            self.finish(command, &round_trip::with_numbers(model).to_string(), CREATE_TIMEOUT).await
         };
         let unanswered = |message| EngineError::new(EngineErrorKind::Unanswered, message);
         match created.await {
@@ -227,4 +227,39 @@ async fn collect(pipe: Option<impl AsyncRead + Unpin>) -> io::Result<Vec<u8>> {
         return Err(io::Error::other(format!("its output exceeds {} MiB", OUTPUT_BYTES_MAX >> 20)));
     }
     Ok(bytes)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::fs;
+
+    use serde_json::json;
+    use tempfile::TempDir;
+
+    use super::*;
+
+    impl Tool {
+        /// Returns a fake tool that runs a shell script.
+        pub(in crate::workload::docker::compose) fn scripted(directory: &Path, script: &str) -> Self {
+            let program = directory.join(PROGRAM);
+            // A child process writes the file. Another test could inherit a descriptor from this process, and the
+            // kernel does not run a file that is open for writing.
+            let write = r#"printf '#!/bin/sh\n%s\n' "$1" >"$0" && chmod +x "$0""#;
+            let status = std::process::Command::new("sh").args(["-c", write]).arg(&program).arg(script).status();
+            assert!(status.unwrap().success());
+            Self::new(Some(program))
+        }
+    }
+
+    #[tokio::test]
+    async fn swap_settings_reach_the_tool_as_numbers() {
+        let directory = TempDir::new().unwrap();
+        let tool = Tool::scripted(directory.path(), r#"cat >"$0.input""#);
+        let client = Client::new(directory.path().join("docker.sock"));
+        let model = json!({ "services": { "db": { "memswap_limit": "-1", "mem_swappiness": "10" }, "web": {} } });
+        tool.create(&client, "shop", &model).await.unwrap();
+        let input = fs::read(directory.path().join("docker-compose.input")).unwrap();
+        let expected = json!({ "services": { "db": { "memswap_limit": -1, "mem_swappiness": 10 }, "web": {} } });
+        assert_eq!(serde_json::from_slice::<Value>(&input).unwrap(), expected);
+    }
 }

@@ -17,7 +17,7 @@ use super::{creation, naming};
 use crate::workload::{
     docker::{
         client::{Client, escaped},
-        compose::replica,
+        compose::{replica, round_trip},
         definition::{
             contents::{Project, object_at},
             create,
@@ -97,7 +97,7 @@ fn model(project: &Project, setup: &Setup<'_>) -> Result<Value, EngineError> {
         object_at(service, "labels").retain(|key, _| !key.starts_with("postroad."));
         object_at(service, "environment").remove(EPOCH_VARIABLE);
     }
-    Ok(model)
+    Ok(round_trip::with_numbers(&model))
 }
 
 #[cfg(test)]
@@ -109,7 +109,7 @@ mod tests {
 
     #[test]
     fn export_restores_restart_policies_container_names_and_volumes() {
-        let web = json!({ "labels": { RESTART: "unless-stopped", "team": "shop" } });
+        let web = json!({ "labels": { RESTART: "unless-stopped", "team": "shop" }, "memswap_limit": "-1" });
         let origin = json!({ "container_names": { "web": "shop-web" } });
         let project = serde_json::from_value(json!({ "origin": origin, "services": { "web": web } })).unwrap();
         let mut replica = Replica::new(ContainerKind::Compose, &["web"]);
@@ -120,6 +120,7 @@ mod tests {
         assert_eq!([&web["restart"], &web["container_name"]], [&json!("unless-stopped"), &json!("shop-web")]);
         assert_eq!([&web["labels"], &web["environment"]], [&json!({ "team": "shop" }), &json!({})]);
         assert_eq!(web.get("cgroup_parent"), None);
+        assert_eq!(web["memswap_limit"], -1);
         assert_eq!(exported["volumes"], json!({ "shop_db": { "name": "shop_db", "external": true } }));
     }
 }
