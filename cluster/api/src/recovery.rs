@@ -18,7 +18,7 @@ pub use self::plan::describe;
 use self::steps::{Step, StepInputs};
 use crate::{
     restore_points::RestorePoints,
-    status::workload::{WorkloadStatus, restore::Moment},
+    status::workload::{WorkloadStatus, restore::Moment, restore_history::RevisionSummary},
     types::backups::ListedBackup,
 };
 
@@ -97,6 +97,8 @@ pub struct WorkloadRecovery {
     accepted: Vec<(Order, u64)>,
     /// The restore point that is being promoted or restored.
     chosen: Option<Moment>,
+    /// The workload's revisions at the time that the restore point was chosen.
+    known_revisions: Vec<RevisionSummary>,
     last_progress: Duration,
     first_rejection: Option<Duration>,
     failure: Option<String>,
@@ -139,6 +141,9 @@ impl WorkloadRecovery {
         if let Some(failure) = self.failure.clone().or_else(|| self.failed_order(status, lost)) {
             return Action::Failed(failure);
         }
+        if self.chosen.is_none() {
+            self.known_revisions = status.restore_history.as_ref().map_or_default(|history| history.revisions.clone());
+        }
         let inputs = StepInputs {
             status,
             lost,
@@ -147,7 +152,12 @@ impl WorkloadRecovery {
             have_all_reported: now.elapsed > REPORT_STALE,
             now: now.wall,
         };
-        let step = inputs.next_step();
+        let step = match inputs.next_step() {
+            // `status` recommends a deploy if the images are lost. Hosts still report them as missing for a moment
+            // after that deploy, which must not be rolled back.
+            Step::Send(Order::UseRevision(_)) if self.has_new_images(status) => Step::Wait,
+            step => step,
+        };
         if phase == Phase::BeforeNewHosts && !step.precedes_new_hosts() {
             return Action::Done;
         }
@@ -200,6 +210,13 @@ impl WorkloadRecovery {
         now.elapsed.saturating_sub(*self.first_rejection.get_or_insert(now.elapsed)) > RETRY_TIMEOUT
     }
 
+    /// Whether the operator has deployed other images since the restore point was chosen.
+    fn has_new_images(&self, status: &WorkloadStatus) -> bool {
+        let Some(history) = &status.restore_history else { return false };
+        let Some(current) = status.revision.and_then(|number| history.revision(number)) else { return false };
+        self.known_revisions.iter().all(|known| known.images != current.images)
+    }
+
     fn was_accepted(&self, order: &Order) -> bool {
         self.accepted.iter().any(|(accepted, _)| accepted == order)
     }
@@ -224,5 +241,33 @@ impl WorkloadRecovery {
         }
         let outcome = status.data.as_ref()?.outcome.as_ref().filter(|outcome| outcome.id >= *entry)?;
         Some(format!("the promotion of {} failed: {}", outcome.to, outcome.failure.as_ref()?))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+    use crate::restore_points::tests::status;
+
+    #[test]
+    fn images_that_are_deployed_during_a_recovery_are_not_rolled_back() {
+        let lost = LostHosts { nodes: vec!["a".to_owned()], unreplaced: Vec::new(), level: Level(5) };
+        let now = Now { wall: WallTime(100_000), elapsed: Duration::ZERO };
+        let stuck = status(&json!({ "candidates": [{ "node": "a", "is_reporting": true, "is_stuck": true }] }));
+        // A revision with the same images, such as one for a new secret, cannot start either.
+        for (image, expected) in [("web@4", Action::Wait), ("web@3", Action::Send(Order::UseRevision(1)))] {
+            let mut recovery = WorkloadRecovery::default();
+            recovery.advance(&stuck, &lost, Phase::AfterNewHosts, now);
+            let point = Moment { revision: Some(1), ..Moment::default() };
+            recovery.accepted(Order::Restore { point, host: "a".to_owned(), takes_over: false }, 1, now);
+
+            let mut deployed = stuck.clone();
+            let revision = RevisionSummary { number: 4, images: vec![image.to_owned()], ..RevisionSummary::default() };
+            deployed.restore_history.as_mut().unwrap().revisions.push(revision);
+            deployed.revision = Some(4);
+            assert_eq!(recovery.advance(&deployed, &lost, Phase::AfterNewHosts, now), expected, "{image}");
+        }
     }
 }
