@@ -237,7 +237,7 @@ mod tests {
             "the cluster 2 h ago 2 KiB 9 B a never in 1 h",
             "workload mail none yet waits",
             "the backup of workload shop failed on b: no space left",
-            "Free up space in the storage, and try again: postroad backups run shop",
+            "Free up space on b or in the storage, whichever is full, and try again: postroad backups run shop",
         ] {
             assert!(lines.iter().any(|line| line == expected), "{expected} is not in\n{text}");
         }

@@ -298,7 +298,9 @@ impl BackupFailureStatus {
                      again: {again}"
                 )
             }
-            BackupFault::Full => format!("Free up space in the storage, and try again: {again}"),
+            BackupFault::Full => {
+                format!("Free up space on {node} or in the storage, whichever is full, and try again: {again}")
+            }
             BackupFault::Data | BackupFault::Other | BackupFault::Unknown => {
                 format!("Fix the error, and try again: {again}")
             }
