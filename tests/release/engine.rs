@@ -12,7 +12,7 @@ use std::{
 
 use postroad_test_support::engines::{
     EngineEnv,
-    engine::{Cgroups, Product, Setup},
+    engine::{Cgroups, Product, Setup, compose_tool},
     image::Image,
 };
 use rustix::process::{Pid, Signal, kill_process};
@@ -290,4 +290,18 @@ fn podman_runs_and_replaces_a_container() {
     serves(&env, only_container(&env, "web", first).0);
     env.hosts.cli(0, "workload stop web").done();
     env.eventually("its container is removed", || containers_of(&env, "web").is_empty());
+}
+
+#[test]
+fn podman_runs_one_off_commands_for_containers_and_projects() {
+    let Some(_) = compose_tool() else { return };
+    let Some(env) = host(Setup { product: Product::Podman, ..Setup::default() }) else { return };
+    add_web(&env);
+    let file = env.hosts.path("compose.yaml");
+    fs::write(&file, "services: { web: { image: 'web:1' } }").unwrap();
+    env.hosts.cli(0, &format!("workload add shop --compose {} --service web {HERE}", file.display())).done();
+    for workload in ["web", "shop"] {
+        let result = env.hosts.cli(0, &format!("workload run {workload} -- cat /www/index.html")).done();
+        assert_eq!(result["stdout"], "one", "{workload}");
+    }
 }

@@ -79,7 +79,7 @@ pub(super) async fn start(
     let template = template.ok_or_else(|| EngineError::unavailable("the engine did not create the container"))?;
     let template = client.get(&format!("/containers/{}/json", escaped(text(&template["Id"])))).await?;
     if references.networks.is_empty() && !references.host.contains_key("NetworkMode") {
-        networks = extra_networks(&template);
+        networks = extra_networks(&template, setup.info.is_podman);
     }
 
     let body = request(&template, &references, networks.first().map(String::as_str), requested);
@@ -170,8 +170,12 @@ async fn running_networks(
     Ok(found)
 }
 
-/// Returns a container's networks if it has more than one, starting with its `NetworkMode`.
-fn extra_networks(template: &Value) -> Vec<String> {
+/// Returns a container's networks, unless its `NetworkMode` is enough to join them.
+fn extra_networks(template: &Value, is_podman: bool) -> Vec<String> {
+    if is_podman {
+        // Podman reports the mode `bridge` for every bridge network, but has no network with that name.
+        return members(&template["NetworkSettings"]["Networks"]).map(|(name, _)| name.clone()).collect();
+    }
     let all = template::networks(template);
     if all.len() > 1 { all } else { Vec::new() }
 }
@@ -194,6 +198,8 @@ fn request(template: &Value, references: &ServiceReferences, network: Option<&st
     variables.push(format!("{start}{}", spec.epoch.0).into());
     let labels = object_at(&mut config, "Labels");
     labels.extend([(COMPOSE_PROJECT, ""), (COMPOSE_RUN, "True")].map(|(key, value)| (key.to_owned(), json!(value))));
+    // Traefik would find this container by the service's labels, and send it a share of the service's requests.
+    labels.insert("traefik.enable".to_owned(), json!("false"));
 
     for key in ["PortBindings", "PublishAllPorts"] {
         host.remove(key);
@@ -370,7 +376,10 @@ mod tests {
             "Mounts": [{ "Source": "uploads" }], "CgroupParent": "/postroad/a", "PortBindings": {},
             "Binds": ["/Z:/Z:rw,Z"],
         });
-        let config = json!({ "Hostname": "db", "Entrypoint": ["/init"], "Env": ["A=1", "POSTROAD_EPOCH=5"] });
+        let config = json!({
+            "Hostname": "db", "Entrypoint": ["/init"], "Env": ["A=1", "POSTROAD_EPOCH=5"],
+            "Labels": { "traefik.enable": "true" },
+        });
         let request_for = CommandRequest { words: vec!["sh".to_owned()], has_input: true, ..CommandRequest::default() };
         let name = Epoch(5);
         let epoch = Epoch(99);
@@ -390,5 +399,6 @@ mod tests {
         assert_eq!((&body["HostConfig"], body.get("Hostname")), (&expected, None));
         assert_eq!((&body["Entrypoint"], &body["Cmd"]), (&json!(["/init"]), &json!(["sh"])));
         assert_eq!((&body["Env"], &body["StdinOnce"]), (&json!(["A=1", "POSTROAD_EPOCH=99"]), &json!(true)));
+        assert_eq!(body["Labels"]["traefik.enable"], "false");
     }
 }

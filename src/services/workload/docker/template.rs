@@ -19,7 +19,19 @@ pub(super) fn settings(template: &Value) -> (Object, Object) {
         // Otherwise the copy would inherit the image's entrypoint.
         config.insert("Entrypoint".to_owned(), json!([""]));
     }
-    (config, object("HostConfig"))
+    let mut host = object("HostConfig");
+    normalize_ulimits(&mut host);
+    (config, host)
+}
+
+/// Renames the ulimits of an inspected `HostConfig` to the names that a request needs. Podman reports `RLIMIT_NOFILE`,
+/// but Docker and older releases of Podman accept only `nofile`.
+pub(super) fn normalize_ulimits(host: &mut Object) {
+    for limit in host.get_mut("Ulimits").and_then(Value::as_array_mut).into_iter().flatten() {
+        if let Some(Value::String(name)) = limit.get_mut("Name") {
+            *name = name.trim_start_matches("RLIMIT_").to_lowercase();
+        }
+    }
 }
 
 /// Returns the networks of an inspected container, starting with its `NetworkMode`.

@@ -12,6 +12,7 @@ use super::contents::{Bridge, Cloned, Object, is_set, member, members, variables
 use crate::workload::docker::{
     inspect::{SHORT_ID, items, text},
     obstacles::stored::CONFIG_KEYS,
+    template::normalize_ulimits,
 };
 
 /// The `HostConfig` keys that are not copied to a clone. Each is either set separately for each replica, or mattered
@@ -98,11 +99,7 @@ impl Inspected {
                 cloned.host.remove(key);
             }
         }
-        for limit in cloned.host.get_mut("Ulimits").and_then(Value::as_array_mut).into_iter().flatten() {
-            if let Some(Value::String(name)) = limit.get_mut("Name") {
-                *name = name.trim_start_matches("RLIMIT_").to_lowercase();
-            }
-        }
+        normalize_ulimits(&mut cloned.host);
     }
 
     fn config(&self) -> Object {
