@@ -392,6 +392,10 @@ pub struct Container {
     /// The digest of its service's settings, if Postroad created it for a project.
     #[doc(hidden)]
     pub settings: String,
+    /// The digest of its service's Traefik labels. Empty if the container was adopted or created by an older release.
+    #[doc(hidden)]
+    #[serde(skip)]
+    pub traefik_digest: String,
     /// Its `depends_on` entries, as Compose recorded them on the container.
     #[doc(hidden)]
     #[serde(skip)]

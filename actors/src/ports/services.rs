@@ -270,6 +270,8 @@ pub struct Service {
     pub starts_first: bool,
     /// Whether it overlaps if the workload's mode requests that.
     pub may_overlap: bool,
+    /// A digest of its `traefik.*` labels. Containers with different digests do not overlap.
+    pub traefik_digest: String,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

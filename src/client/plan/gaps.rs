@@ -4,7 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use postroad_api::types::{
     EngineHost, Workload, WorkloadSpec,
-    overlap::{Gap, ServiceTraits, find_gaps},
+    comparison::Difference,
+    overlap::{Gap, ServiceTraits, TRAEFIK_PREFIX, find_gaps},
 };
 use postroad_cluster::workload::{
     Mode,
@@ -71,6 +72,7 @@ pub(super) fn describe(
     before: &Workload,
     new: &WorkloadSpec,
     redefined: &BTreeSet<&str>,
+    differences: &[Difference],
     services: Option<&BTreeMap<String, ServiceTraits>>,
     hosts: &[EngineHost],
 ) -> Vec<String> {
@@ -99,6 +101,7 @@ pub(super) fn describe(
         None
     };
     let mut gaps = find_gaps(traits, new, has_original);
+    add_traefik_gaps(&mut gaps, differences);
     if no_overlap.is_some() {
         for gap in gaps.values_mut() {
             *gap = Some(Gap::NotAsked);
@@ -117,6 +120,16 @@ pub(super) fn describe(
     let moved =
         if has_other_port { new.containers.as_ref().map(|containers| containers.service.as_str()) } else { None };
     lines(traits, &gaps, &replaced, moved)
+}
+
+/// Marks the services that would overlap if the update did not change their Traefik labels.
+fn add_traefik_gaps(gaps: &mut BTreeMap<String, Option<Gap>>, differences: &[Difference]) {
+    for Difference { service, key, .. } in differences {
+        let is_traefik_label = key.strip_prefix("labels.").is_some_and(|label| label.starts_with(TRAEFIK_PREFIX));
+        if is_traefik_label && let Some(gap @ None) = gaps.get_mut(service) {
+            *gap = Some(Gap::TraefikLabels);
+        }
+    }
 }
 
 /// The first service in `restarted` that takes this service along. A service that is updated with an overlap does not

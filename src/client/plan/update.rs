@@ -139,7 +139,8 @@ impl Update {
                     compare(client, &draft.name, draft.definition_base64.clone().unwrap_or_default())?.services;
                 let hosts = jobs::engines(client)?.hosts;
                 has_free_node = gaps::may_surge(new, &hosts);
-                self.gaps = gaps::describe(before, new, &self.redefined_services(), services.as_ref(), &hosts);
+                let redefined = self.redefined_services();
+                self.gaps = gaps::describe(before, new, &redefined, &self.differences, services.as_ref(), &hosts);
             }
             self.effects = effects::rollout_effects(before, new, has_free_node);
             self.effects.extend(effects::stopped_service_effects(status));

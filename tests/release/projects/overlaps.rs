@@ -104,6 +104,38 @@ impl Shop {
 }
 
 #[test]
+fn service_overlaps_unless_its_traefik_labels_change() {
+    let Some(shop) = Shop::new(Release::This, false) else { return };
+    let deploy = |verb: &str, version: &str, host: &str, flags: &str| {
+        let path = shop.write(version, SERVES);
+        let labels = format!("    labels: {{ traefik.http.routers.app.rule: 'Host(`{host}`)' }}\n  db:");
+        fs::write(&path, fs::read_to_string(&path).unwrap().replace("  db:", &labels)).unwrap();
+        let output = shop.cli(&format!("workload {verb} shop --compose {path} {flags}"));
+        let text = output.text.clone();
+        output.done();
+        shop.cli("workload wait shop").done();
+        text
+    };
+    deploy("add", "1", "a.test", &format!("--service app {SERVED}"));
+    let served = shop.served_during(|| {
+        let plan = deploy("set", "2", "a.test", "");
+        assert!(plan.contains("app has no downtime"), "{plan}");
+    });
+    assert_eq!(served, ["1", "2"]);
+
+    let engine = shop.env.engine(0);
+    let old = engine.inspect("shop-app-1");
+    let plan = deploy("set", "2", "b.test", "");
+    assert!(plan.contains("app has downtime, because its Traefik labels change"), "{plan}");
+    let new = engine.inspect("shop-app-1");
+    let events = engine.run("docker events --since 1 --until 0s --format '{{.Action}} {{.Actor.ID}}'");
+    let position = |action: &str, container: &Value| {
+        events.find(&format!("{action} {}", container["Id"].as_str().unwrap())).expect(&events)
+    };
+    assert!(position("die", &old) < position("start", &new), "{events}");
+}
+
+#[test]
 fn original_service_is_replaced_behind_nginx_and_bad_version_gets_no_traffic() {
     let Some(shop) = Shop::new(Release::This, true) else { return };
     let engine = shop.env.engine(0);

@@ -19,6 +19,10 @@ use super::workload::WorkloadSpec;
 /// The value of Compose's `deploy.update_config.order` that requests an overlap.
 pub const START_FIRST: &str = "start-first";
 
+/// The prefix of the labels from which Traefik builds its routes.
+#[doc(hidden)]
+pub const TRAEFIK_PREFIX: &str = "traefik.";
+
 /// The keys whose value can be `service:NAME`.
 pub const NAMESPACES: [&str; 4] = ["network_mode", "ipc", "pid", "uts"];
 
@@ -47,6 +51,9 @@ pub enum Gap {
     /// The service can write to the mount at this path and does not set `start-first` itself.
     WritableMount(String),
     NotAsked,
+    /// The update changes the service's `traefik.*` labels.
+    #[doc(hidden)]
+    TraefikLabels,
 }
 
 /// The text completes a sentence such as `db has a gap, because`.
@@ -63,6 +70,7 @@ impl fmt::Display for Gap {
                 )
             }
             Self::NotAsked => write!(f, "it has no deploy.update_config.order: {START_FIRST}"),
+            Self::TraefikLabels => f.write_str("its Traefik labels change, and Traefik drops routes that conflict"),
         }
     }
 }
@@ -77,6 +85,7 @@ impl Gap {
             Self::FixedAddress => "To avoid the downtime, use a network without a fixed address, and start-first",
             Self::SharedNamespace => "To avoid the downtime, give it its own namespaces, and use start-first",
             Self::WritableMount(_) | Self::NotAsked => "Add that key if two containers can safely run at the same time",
+            Self::TraefikLabels => "Updates that keep these labels are not affected",
         }
     }
 }

@@ -14,7 +14,7 @@ use super::{
     client::{Client, escaped, filters},
     names::{
         COMPOSE_HASH, COMPOSE_NEEDS, COMPOSE_NUMBER, COMPOSE_PROJECT, COMPOSE_RUN, COMPOSE_SERVICE, NAME, Names,
-        ONE_OFF, OWNER, SETTINGS, persistent_gate,
+        ONE_OFF, OWNER, SETTINGS, TRAEFIK_DIGEST, persistent_gate,
     },
 };
 
@@ -123,6 +123,7 @@ fn read(inspected: &Value, now: OffsetDateTime) -> Container {
         health: health(inspected, now),
         hosts_path: text(&inspected["HostsPath"]).to_owned(),
         settings: text(&config["Labels"][SETTINGS]).to_owned(),
+        traefik_digest: text(&config["Labels"][TRAEFIK_DIGEST]).to_owned(),
         needs: text(&config["Labels"][COMPOSE_NEEDS]).split(',').filter_map(need).collect(),
         run: text(&inspected["State"]["StartedAt"]).to_owned(),
         lasting_gate: persistent_gate(&config["Labels"]).unwrap_or_default().to_owned(),

@@ -24,6 +24,9 @@ pub const ONE_OFF: &str = "postroad.one-off";
 /// The digest of the settings that a project's container was created with.
 pub(super) const SETTINGS: &str = "postroad.settings";
 
+/// The digest of the Traefik labels that a project's container got from its service.
+pub(super) const TRAEFIK_DIGEST: &str = "postroad.traefik";
+
 /// A service's restart policy, in the syntax of `docker update --restart`.
 pub(super) const RESTART: &str = "postroad.restart";
 

@@ -183,7 +183,7 @@ impl Services {
             self.drain(name, outdated);
             self.switch(now, name, true);
             self.service_record(name).progress = Progress::Started;
-        } else if !self.should_overlap(service) {
+        } else if !self.should_overlap(service) || self.has_other_traefik_labels(service) {
             if has_old_containers || !outdated.is_empty() {
                 self.overlaps.remove(name);
             }
@@ -194,6 +194,14 @@ impl Services {
             self.overlaps.entry(name.clone()).or_default().former = healthy_ids;
             self.switch(now, name, false);
         }
+    }
+
+    /// Whether a container of this service has other Traefik labels than the current version. Traefik drops a router
+    /// that two containers define differently, so an overlap would take the site down for the whole trial.
+    fn has_other_traefik_labels(&self, service: &Service) -> bool {
+        let mut containers = self.desired(&service.name).chain(self.old_containers(&service.name));
+        containers
+            .any(|container| !container.traefik_digest.is_empty() && container.traefik_digest != service.traefik_digest)
     }
 
     /// Whether an outdated container is still useful while its successor starts.

@@ -8,7 +8,7 @@ use postroad_actors::ports::{
     engine::{ContainerPlan, EngineError, EngineInfo},
     services::{Condition, Need, Part, RestartPolicy, Service},
 };
-use postroad_api::types::overlap::{NAMESPACES, ServiceTraits, read_traits};
+use postroad_api::types::overlap::{NAMESPACES, ServiceTraits, TRAEFIK_PREFIX, read_traits};
 use postroad_core::collect::Collect;
 use serde_json::{Value, json};
 
@@ -60,6 +60,7 @@ pub(crate) fn services(plan: &ContainerPlan) -> Result<Vec<Service>, EngineError
             follows: traits.follows.iter().cloned().collect(),
             starts_first: overlaps(&plan, name, traits, false),
             may_overlap: overlaps(&plan, name, traits, true),
+            traefik_digest: traefik_digest(service),
             ..read(name, service, HEXLOWER.encode(&settings[..16]), HEXLOWER.encode(&work[..8]))
         }
     };
@@ -69,6 +70,12 @@ pub(crate) fn services(plan: &ContainerPlan) -> Result<Vec<Service>, EngineError
 fn overlaps(plan: &ContainerPlan, name: &str, traits: &ServiceTraits, is_available: bool) -> bool {
     let Some(containers) = &plan.program.containers else { return false };
     !traits.is_one_off && traits.gap(name, containers, plan.has_original, is_available).is_none()
+}
+
+/// Never returns an empty string, because that stands for a container whose labels are unknown.
+fn traefik_digest(service: &Value) -> String {
+    let labels = members(&service["labels"]).filter(|(key, _)| key.starts_with(TRAEFIK_PREFIX)).collect_map();
+    HEXLOWER.encode(&postroad_trust::sha256(&[json!(labels).to_string().as_bytes()])[..8])
 }
 
 fn read(name: &str, service: &Value, settings: String, work: String) -> Service {

@@ -31,7 +31,8 @@ use crate::workload::docker::{
     inspect::{SHORT_ID, items, text},
     mounts::request as mounts,
     names::{
-        COMPOSE_HASH, COMPOSE_NEEDS, COMPOSE_NUMBER, COMPOSE_PROJECT, COMPOSE_SERVICE, DRAFT, NAME, Names, WORKLOAD,
+        COMPOSE_HASH, COMPOSE_NEEDS, COMPOSE_NUMBER, COMPOSE_PROJECT, COMPOSE_SERVICE, DRAFT, NAME, Names,
+        TRAEFIK_DIGEST, WORKLOAD,
     },
     template,
 };
@@ -141,6 +142,7 @@ impl Creation<'_> {
                 (COMPOSE_NUMBER, number.to_string()),
                 (COMPOSE_NEEDS, needs_label(stored)),
                 (NAME, naming.container(service, number)),
+                (TRAEFIK_DIGEST, service.traefik_digest.clone()),
             ];
             labels.extend(project.origin.hashes.get(name).map(|hash| (COMPOSE_HASH, hash.clone())));
             let body = request(template, stored, &labels, endpoints.first());

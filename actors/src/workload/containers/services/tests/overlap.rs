@@ -146,6 +146,19 @@ fn service_overlaps_only_if_requested_and_its_old_container_is_healthy() {
 }
 
 #[test]
+fn service_does_not_overlap_if_its_traefik_labels_change() {
+    for (old_digest, overlaps) in [("same", true), ("other", false), ("", true)] {
+        let mut bench = Bench::site("web");
+        bench.newest("web").traefik_digest = old_digest.to_owned();
+        bench.steps();
+        let mut next = site("web", 2);
+        next[1].traefik_digest = "same".to_owned();
+        assert!(bench.renew(next));
+        assert_eq!(bench.steps().starts_with("stop web"), !overlaps, "{old_digest:?}");
+    }
+}
+
+#[test]
 fn main_service_must_pass_both_the_workload_check_and_its_own() {
     let mut bench = Bench::site("web");
     bench.renew(site("web", 2));
