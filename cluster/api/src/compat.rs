@@ -127,8 +127,18 @@ pub fn add_old_names_of_command(noun: &str, data: &mut Value) {
     add_empty_labels(data);
 }
 
-/// Adds the `selinux` field to every mount of a specification. Scripts for release 0.4.0 may read it, but a node omits
-/// it while it is empty, because the CLI of release 0.3.0 would refuse to change the workload.
+/// Adds the fields that release 0.4.0 returned even if they were empty, to the response for a request with `query`.
+///
+/// The CLI of release 0.3.0 refuses to change a workload that has those fields. A CLI does not send its version, but it
+/// always reads a workload with `reports=settled` before a change, so that response is left as it is.
+#[doc(hidden)]
+pub fn add_empty_fields(query: &str, data: &mut Value) {
+    if !query.split('&').any(|pair| pair == "reports=settled") {
+        add_empty_labels(data);
+    }
+}
+
+/// Adds the `selinux` field to every mount of a specification, which omits that field while it is empty.
 fn add_empty_labels(value: &mut Value) {
     each("containers/mounts/*", value, &mut |mount| {
         if let Value::Object(fields) = mount {
@@ -219,6 +229,21 @@ mod tests {
         let mut data = with_mounts(json!([{}, { "selinux": "Z" }]));
         add_old_names_of_command("workload", &mut data);
         assert_eq!(data, with_mounts(json!([{ "selinux": "" }, { "selinux": "Z" }])));
+    }
+
+    #[test]
+    fn response_has_the_empty_label_of_a_mount_unless_it_is_read_for_a_change() {
+        let with_mount = |mount: Value| json!([{ "spec": { "containers": { "mounts": [mount] } } }]);
+        for (query, expected) in [
+            ("", json!({ "selinux": "" })),
+            ("node=web", json!({ "selinux": "" })),
+            ("reports=settled", json!({})),
+            ("node=web&reports=settled", json!({})),
+        ] {
+            let mut data = with_mount(json!({}));
+            add_empty_fields(query, &mut data);
+            assert_eq!(data, with_mount(expected), "{query}");
+        }
     }
 
     #[test]

@@ -3,7 +3,8 @@
 
 use postroad_actors::control::remote::RemoteResponse;
 pub(crate) use postroad_api::compat::{
-    BAD_BODY, NO_PAGE, NO_ROUTE, add_old_names, new_address, new_body, new_page, old_routes, parameter,
+    BAD_BODY, NO_PAGE, NO_ROUTE, add_empty_fields, add_old_names, new_address, new_body, new_page, old_routes,
+    parameter,
 };
 use postroad_api::compat::{add_new_names, old_address};
 pub use postroad_api::compat::{add_old_names_of_command, old_metrics, tolerant};

@@ -115,11 +115,13 @@ async fn answer(core: &ApiState, call: ApiRequest) -> (StatusCode, Vec<u8>) {
     // Responses to forwarded requests omit old field names. They would double the size of a page that must fit in one
     // message between nodes. The node that the client contacted adds them.
     let path = call.path.clone();
+    let query = call.query.clone();
     let needs_old_names = !call.forwarded || call.is_old;
     match route_traced(core, call).await {
         Ok(mut output) => {
             if needs_old_names {
                 compat::add_old_names(&path, &mut output.data, Some(core.context().settings.packet_bytes_max));
+                compat::add_empty_fields(&query, &mut output.data);
             }
             (StatusCode::OK, output.envelope().to_string().into_bytes())
         }
