@@ -207,10 +207,32 @@ impl ApiState {
     async fn workload_set(&self, call: &ApiRequest) -> ApiResult {
         let wanted = call.read(endpoint::WORKLOAD_SET)?;
         let (state, _) = self.state().await?;
-        let (name, _) = find(&state, &call.parameter)?;
+        let (name, record) = find(&state, &call.parameter)?;
         let spec = to_stored_spec(&state, wanted.spec)?;
+        if let Some(text) = &wanted.definition_base64
+            && comparison::is_from_release_0_3(definition(text)?.expose())
+        {
+            self.check_no_deployed_files(&state, record).await?;
+        }
         let changed = Some(Version(wanted.changed));
         self.upsert_workload(call, name, spec, changed, wanted.definition_base64.as_deref(), None).await
+    }
+
+    /// The CLI of release 0.3.0 drops the record of the files that updates deployed to relative mounts. The host would
+    /// take that for a rollback, and restore the files from before the first update.
+    async fn check_no_deployed_files(&self, state: &ClusterState, record: &WorkloadRecord) -> Result<(), Failure> {
+        let stored = self.stored_definition(state, record).await;
+        if stored.is_some_and(|stored| comparison::has_deployed_files(stored.expose())) {
+            let message = "this command is too old, and would revert the files that were deployed to relative mounts";
+            return Err(Failure::refused("COMMAND_TOO_OLD", message).hint("Use the same release as the node"));
+        }
+        Ok(())
+    }
+
+    async fn stored_definition(&self, state: &ClusterState, record: &WorkloadRecord) -> Option<SecretValue> {
+        let sealed = record.spec.program.definition().and_then(|at| state.workloads.definitions.get(&at));
+        secret_keys::fetch_missing(self.control()).await;
+        sealed.and_then(|sealed| self.context().open(sealed))
     }
 
     /// Adds or changes a workload. A container definition is encrypted before it is written to the log.
@@ -241,9 +263,7 @@ impl ApiState {
         let wanted = definition(&call.read(endpoint::WORKLOAD_COMPARE)?.definition_base64)?;
         let (state, _) = self.state().await?;
         let (_, record) = find(&state, &call.parameter)?;
-        let sealed = record.spec.program.definition().and_then(|at| state.workloads.definitions.get(&at));
-        secret_keys::fetch_missing(self.control()).await;
-        let stored = sealed.and_then(|sealed| self.context().open(sealed));
+        let stored = self.stored_definition(&state, record).await;
         let compared = stored.map(|stored| comparison::compare(stored.expose(), wanted.expose()));
         let mut compared = compared.unwrap_or_default();
         if state.level < Level(4) {

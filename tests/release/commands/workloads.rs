@@ -241,6 +241,8 @@ fn assert_scripts_keep_working(earlier: Release, first_nodes: Release) {
         fleet.upgrade();
     }
     fleet.await_workloads();
+    let shop = fleet.run_earlier("workload show shop");
+    assert_eq!(shop["spec"]["containers"]["mounts"][0]["selinux"], "", "{shop}");
     fleet.assert_nothing_to_apply(earlier);
     assert_eq!(fleet.run_earlier("export DIR/fleet")["changed"], json!([]));
     fleet.assert_current_commands_change_nothing();
@@ -280,4 +282,19 @@ fn scripts_for_0_4_0_work_on_a_new_cluster() {
 #[test]
 fn scripts_for_0_4_0_work_after_an_upgrade() {
     assert_scripts_keep_working(Release::Fifth, Release::Fifth);
+}
+
+#[test]
+fn release_0_3_0_does_not_revert_files_that_a_later_release_deployed() {
+    let Some(mut fleet) = Fleet::start(Release::Fourth, Release::This) else { return };
+    let source = "site --compose DIR/fleet/workloads/site/compose.yaml";
+    fleet.write_project("site", "services: { web: { image: 'web:1', volumes: ['./pages:/pages'] } }");
+    fleet.write("fleet/workloads/site/pages/index", "first");
+    fleet.run_earlier(&format!("workload add {source} --on ams-1 --prove-after 0"));
+    fleet.write("fleet/workloads/site/pages/index", "second");
+    fleet.run(Release::This, &format!("workload set {source} --yes")).done();
+
+    fleet.run(Release::Fourth, &format!("workload set {source}")).failed(3, "COMMAND_TOO_OLD");
+    fleet.run_earlier("workload set site --env STEP=2");
+    assert_eq!(fleet.run_earlier("workload exec site -- cat /pages/index")["stdout"], "second");
 }

@@ -44,6 +44,19 @@ pub(super) fn compare(stored: &[u8], wanted: &[u8]) -> Comparison {
     comparison
 }
 
+/// Returns whether the CLI of release 0.3.0 created a project's definition. Later releases always record container
+/// names.
+pub(super) fn is_from_release_0_3(definition: &[u8]) -> bool {
+    project(definition).is_some_and(|mut project| take_origin(&mut project).container_names.is_none())
+}
+
+/// Returns whether a definition records files that an update deployed to a relative mount.
+pub(super) fn has_deployed_files(definition: &[u8]) -> bool {
+    let Some(project) = project(definition) else { return false };
+    let Some(services) = project.get("services").and_then(Value::as_object) else { return false };
+    services.values().any(|service| service["labels"]["postroad.files"].is_string())
+}
+
 /// Lists the files in the archive of a `config` mount, relative to the mount. A mount of a single file has none.
 fn file_names(archive: &Value) -> Option<BTreeSet<String>> {
     let bytes = BASE64.decode(archive.as_str()?.as_bytes()).ok()?;
@@ -209,6 +222,20 @@ mod tests {
         }
         let asked = compare(&encoded(&stored), b"");
         assert!(!asked.is_same && asked.differences.is_empty() && asked.origin.files == ["compose.yaml"]);
+    }
+
+    #[test]
+    fn release_0_3_is_recognized_by_its_missing_container_names() {
+        assert!(is_from_release_0_3(&encoded(&json!({ "origin": { "files": ["compose.yaml"] } }))));
+        assert!(!is_from_release_0_3(&encoded(&json!({ "origin": { "container_names": {} } }))));
+        assert!(!is_from_release_0_3(b"not a project"));
+    }
+
+    #[test]
+    fn deployed_files_are_recognized_by_the_label_of_any_service() {
+        let labeled = |label: &str| encoded(&json!({ "services": { "db": {}, "web": { "labels": { label: "{}" } } } }));
+        assert!(has_deployed_files(&labeled("postroad.files")));
+        assert!(!has_deployed_files(&labeled("other")));
     }
 
     #[test]
