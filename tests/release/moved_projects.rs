@@ -211,3 +211,24 @@ fn a_standby_notices_that_its_external_network_was_pruned() {
         obstacle().to_string().contains("the network outer does not exist")
     });
 }
+
+#[test]
+fn a_spare_notices_that_its_external_network_was_pruned() {
+    let Some(env) = new_env() else { return };
+    let home = env.engine(HOME);
+    let away = env.engine(AWAY);
+    home.run("docker network create outer; mkdir /srv/shop");
+    away.run("docker network create outer");
+    let project =
+        "services:\n  web:\n    image: web:1\n    networks: [outer]\nnetworks:\n  outer: { external: true }\n";
+    fs::write(home.path("srv/shop/compose.yaml"), project).unwrap();
+    home.run("cd /srv/shop; docker-compose up --detach --pull never");
+    cli(&env, "adopt shop --on fra-1 --on par-1 --prove-after 1 --yes").done();
+    let obstacle = || cli(&env, "show shop").done()["status"]["candidates"][1]["obstacle"].clone();
+    env.eventually("the spare is prepared", || obstacle().is_null());
+
+    away.run("docker network prune --force");
+    env.eventually("the spare reports the missing network", || {
+        obstacle().to_string().contains("the network outer does not exist")
+    });
+}

@@ -1,17 +1,16 @@
-//! Finds `host` mounts and external networks that have disappeared from a standby. A standby runs no container that
-//! uses them, so a prune can remove them long after the standby's dry run passed.
+//! Finds `host` mounts and networks that have disappeared from a spare or a standby. Such a host runs no container that
+//! uses them, so a prune can remove them long after its dry run passed.
 
-use std::path::Path;
+use std::{net::IpAddr, path::Path};
 
 use postroad_actors::ports::engine::{ContainerPlan, EngineError};
 use postroad_cluster::workload::container::mount::{MountKind, MountOrigin};
+use serde_json::Value;
 
-use super::{
-    contents::{Contents, Networks},
-    create::has_network,
-};
+use super::contents::{Bridge, Contents, Networks};
 use crate::workload::docker::{
     client::Client,
+    inspect::{items, text},
     mounts::{request::has_volume, unmounted},
 };
 
@@ -19,10 +18,11 @@ use crate::workload::docker::{
 /// the engine may see different paths than the node.
 pub(crate) async fn find_missing(client: &Client, plan: &ContainerPlan) -> Result<Vec<String>, EngineError> {
     let mut missing = Vec::new();
-    if !plan.data.is_standby {
+    let Some(containers) = &plan.program.containers else { return Ok(missing) };
+    // The owner of a workload's data never takes over from another host.
+    if !plan.data.is_standby && containers.mounts.iter().any(|mount| mount.kind == MountKind::Data) {
         return Ok(missing);
     }
-    let Some(containers) = &plan.program.containers else { return Ok(missing) };
     for mount in &containers.mounts {
         if mount.kind != MountKind::Host {
             continue;
@@ -35,13 +35,44 @@ pub(crate) async fn find_missing(client: &Client, plan: &ContainerPlan) -> Resul
             missing.push(mount.source.clone());
         }
     }
-    for (name, bridge) in shared_networks(plan) {
-        // A host creates the network itself if the definition has its settings.
-        if bridge.is_none() && !has_network(client, &name).await? {
+    let networks = shared_networks(plan);
+    if networks.is_empty() {
+        return Ok(missing);
+    }
+    let existing = client.get("/networks").await?;
+    for (name, bridge) in networks {
+        if is_unavailable(&name, bridge.as_ref(), items(&existing)) {
             missing.push(name);
         }
     }
     Ok(missing)
+}
+
+/// Whether a network does not exist and cannot be created. A host creates it if the definition has its settings, unless
+/// another network has taken its subnet.
+fn is_unavailable(name: &str, bridge: Option<&Bridge>, existing: &[Value]) -> bool {
+    if existing.iter().any(|network| network["Name"] == name) {
+        return false;
+    }
+    let Some(bridge) = bridge else { return true };
+    let mut taken = existing.iter().flat_map(|network| items(&network["IPAM"]["Config"]));
+    taken.any(|taken| bridge.ranges.iter().any(|own| overlap(text(&own["Subnet"]), text(&taken["Subnet"]))))
+}
+
+/// Whether two subnets in CIDR notation share an address.
+fn overlap(one: &str, other: &str) -> bool {
+    let parse = |subnet: &str| -> Option<(IpAddr, u32)> {
+        let (address, length) = subnet.split_once('/')?;
+        Some((address.parse().ok()?, length.parse().ok()?))
+    };
+    let Some((one, one_length)) = parse(one) else { return false };
+    let Some((other, other_length)) = parse(other) else { return false };
+    let common_bits = match (one, other) {
+        (IpAddr::V4(one), IpAddr::V4(other)) => (one.to_bits() ^ other.to_bits()).leading_zeros(),
+        (IpAddr::V6(one), IpAddr::V6(other)) => (one.to_bits() ^ other.to_bits()).leading_zeros(),
+        _ => return false,
+    };
+    common_bits >= one_length.min(other_length)
 }
 
 fn shared_networks(plan: &ContainerPlan) -> Networks {
@@ -59,4 +90,32 @@ async fn is_path_missing(path: String) -> bool {
         unmounted::unmounted_point(path, MountKind::Host).is_some() || matches!(path.try_exists(), Ok(false))
     });
     check.await.unwrap_or(false)
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn absent_network_is_unavailable_if_it_is_external_or_its_subnet_is_taken() {
+        let ranges = json!([{ "Subnet": "172.28.0.0/16" }, { "Subnet": "fd00:1::/64" }]);
+        let existing = [json!({ "Name": "other", "IPAM": { "Config": ranges } }), json!({ "Name": "host" })];
+        assert!(is_unavailable("back", None, &existing));
+        assert!(!is_unavailable("other", None, &existing));
+        assert!(!is_unavailable("back", Some(&Bridge::default()), &existing));
+        for (name, subnet, expected) in [
+            ("back", "172.28.0.0/16", true),
+            ("back", "172.28.5.0/24", true),
+            ("back", "172.16.0.0/12", true),
+            ("back", "172.29.0.0/16", false),
+            ("back", "fd00:1::/48", true),
+            ("back", "fd00:2::/64", false),
+            ("other", "172.28.0.0/16", false),
+        ] {
+            let bridge = Bridge { ranges: vec![json!({ "Subnet": subnet })], ..Bridge::default() };
+            assert_eq!(is_unavailable(name, Some(&bridge), &existing), expected, "{name} {subnet}");
+        }
+    }
 }
