@@ -1,6 +1,6 @@
-//! Checks that this host has what its process workloads need to start: the program, its user, its paths and its
-//! secrets. Otherwise only a failover would reveal that a spare cannot take over. The preparer does the same for
-//! containers.
+//! Checks that this host has what its process workloads need to start: the program, its user, its paths, its
+//! secrets and its health command. Otherwise only a failover would reveal that a spare cannot take over. The preparer
+//! does the same for containers.
 
 use std::{
     collections::BTreeMap,
@@ -11,7 +11,7 @@ use std::{
 use postroad_cluster::{
     id::Name,
     printable::shortened,
-    workload::{limits::DATA_REASON_BYTES_MAX, record::ProgramSpec},
+    workload::{check_plan::Probe, limits::DATA_REASON_BYTES_MAX, record::ProgramSpec},
 };
 use postroad_core::time::MonotonicTime;
 use postroad_runtime::locks::lock;
@@ -20,7 +20,7 @@ use tokio::sync::Notify;
 use super::{replicas::Replicas, secrets};
 use crate::context::NodeContext;
 
-/// The minimum time between two rounds. A round looks up a user and at most three paths for each workload.
+/// The minimum time between two rounds. A round looks up a user and a few paths for each workload.
 const INTERVAL: Duration = Duration::from_secs(10);
 
 pub(super) struct StartChecks {
@@ -37,13 +37,30 @@ struct State {
     next_round: MonotonicTime,
 }
 
-/// Returns why this host could not start the program.
-pub(super) async fn find_obstacle(node: &NodeContext, replicas: &Replicas, program: ProgramSpec) -> Option<String> {
-    let reason = match secrets::check(node, &program) {
-        Ok(()) => replicas.find_obstacle(program).await?,
-        Err(error) => error.to_string(),
+/// Returns why this host could not start the workload's program, or could not run its health command.
+pub(super) async fn find_obstacle(
+    node: &NodeContext,
+    replicas: &Replicas,
+    workload: &Name,
+    program: ProgramSpec,
+) -> Option<String> {
+    let reason = if let Err(error) = secrets::check(node, &program) {
+        error.to_string()
+    } else if let Some(reason) = replicas.find_obstacle(program.clone()).await {
+        reason
+    } else {
+        let command = health_command(node, workload)?;
+        let reason = replicas.find_obstacle(ProgramSpec { command, ..program }).await?;
+        format!("its health command could not run: {reason}")
     };
     Some(shortened(&reason, DATA_REASON_BYTES_MAX))
+}
+
+fn health_command(node: &NodeContext, workload: &Name) -> Option<Vec<String>> {
+    let accepted = node.snapshot()?;
+    let (_, replica) = accepted.content.workloads.replicas().find(|(name, _)| *name == workload)?;
+    let Probe::Command(command) = &replica.check.as_ref()?.probe else { return None };
+    Some(command.clone())
 }
 
 impl StartChecks {
@@ -92,7 +109,7 @@ impl StartChecks {
         self.node.io_runtime.spawn(async move {
             let mut obstacles = BTreeMap::new();
             for (name, program) in programs {
-                if let Some(reason) = find_obstacle(&node, &replicas, program).await {
+                if let Some(reason) = find_obstacle(&node, &replicas, &name, program).await {
                     obstacles.insert(name, reason);
                 }
             }

@@ -1,13 +1,20 @@
-//! Checks whether this host is missing anything that a process needs before it runs here: its user, its program, or a
-//! path in its settings.
+//! Checks whether this host is missing anything that a process needs before it runs here: its user, its program, or
+//! access to a path in its settings.
 
 use std::path::Path;
 
 use nix::unistd::{Gid, Uid};
 use postroad_cluster::workload::record::ProgramSpec;
 use postroad_host::system::files::FileUser;
+use rustix::{
+    fs::{Access, AtFlags, CWD, accessat},
+    io::Errno,
+};
 
-use super::account::{Account, Identity};
+use super::{
+    account::{Account, Identity},
+    script,
+};
 
 /// Returns the reason why the process could not start, as far as that can be determined without starting it. `allowed`
 /// is the host's `workload.users`. Performs blocking I/O.
@@ -17,34 +24,41 @@ pub(super) fn find_obstacle(program: &ProgramSpec, allowed: Option<&[String]>) -
         Ok(account) => account,
         Err(error) => return Some(error.to_string()),
     };
-    match account.identity {
-        // On a host that restricts users, a workload must not be able to probe for paths that its user cannot see.
-        Some(Identity { user, group, groups }) if allowed.is_some() => {
-            FileUser { user, group, groups }.act(|| Ok(find_missing_path(program))).ok()?
-        }
-        _ => find_missing_path(program),
-    }
+    let Some(Identity { user, group, groups }) = account.identity else { return find_unusable_path(program) };
+    // The replica opens its paths as its user. This also keeps a workload from probing for paths that it cannot see.
+    FileUser { user, group, groups }.act(|| Ok(find_unusable_path(program))).ok()?
 }
 
-fn find_missing_path(program: &ProgramSpec) -> Option<String> {
+fn find_unusable_path(program: &ProgramSpec) -> Option<String> {
     let needed = [
-        ("program", program.command.first()),
-        ("working directory", program.settings.workdir.as_ref()),
-        ("environment file", program.settings.env_file.as_ref()),
+        ("program", program.command.first(), Access::EXEC_OK, "execute"),
+        ("working directory", program.settings.workdir.as_ref(), Access::EXEC_OK, "enter"),
+        ("environment file", program.settings.env_file.as_ref(), Access::READ_OK, "read"),
     ];
-    for (what, path) in needed {
-        let Some(path) = path else { continue };
+    for (what, path, access, verb) in needed {
         // Check only absolute paths. This skips the home directory and an optional environment file, whose settings do
         // not start with a slash.
-        if path.starts_with('/') && matches!(Path::new(path).try_exists(), Ok(false)) {
+        let Some(path) = path.filter(|path| path.starts_with('/')) else { continue };
+        if matches!(Path::new(path).try_exists(), Ok(false)) {
             return Some(format!("the {what} {path} does not exist on that host"));
         }
+        // Any other error, for example from an old kernel, does not prove that a start would fail.
+        if accessat(CWD, path.as_str(), access, AtFlags::EACCESS) == Err(Errno::ACCESS) {
+            return Some(format!("the workload's user cannot {verb} the {what} {path} on that host"));
+        }
     }
-    None
+    let path = program.command.first().filter(|path| path.starts_with('/'))?;
+    let interpreter = script::missing_interpreter(Path::new(path))?;
+    Some(format!("the interpreter {interpreter} of {path} does not exist on that host"))
 }
 
 #[cfg(test)]
 mod tests {
+    use std::{
+        fs::{self, Permissions},
+        os::unix::fs::PermissionsExt as _,
+    };
+
     use postroad_cluster::workload::settings::ProcessSettings;
 
     use super::*;
@@ -69,6 +83,27 @@ mod tests {
             let program = ProgramSpec { command: vec![command.clone()], settings, ..ProgramSpec::default() };
             let expected = expected.map(|what| format!("the {what} {absent} does not exist on that host"));
             assert_eq!(find_obstacle(&program, None), expected);
+        }
+    }
+
+    #[test]
+    fn reports_script_that_cannot_be_executed() {
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("serve").display().to_string();
+        let no_interpreter = format!("the interpreter /absent/python of {path} does not exist on that host");
+        let not_executable = format!("the workload's user cannot execute the program {path} on that host");
+        for (text, mode, expected) in [
+            ("#!/bin/sh\n", 0o755, None),
+            // Some interpreters accept a carriage return after an argument.
+            ("#! /bin/sh -e\r\n", 0o755, None),
+            ("\x7fELF", 0o755, None),
+            ("#!/absent/python -u\n", 0o755, Some(no_interpreter)),
+            ("#!/bin/sh\n", 0o644, Some(not_executable)),
+        ] {
+            fs::write(&path, text).unwrap();
+            fs::set_permissions(&path, Permissions::from_mode(mode)).unwrap();
+            let program = ProgramSpec { command: vec![path.clone()], ..ProgramSpec::default() };
+            assert_eq!(find_obstacle(&program, None), expected, "{text:?}");
         }
     }
 }

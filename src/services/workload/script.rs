@@ -39,6 +39,20 @@ pub(super) fn explain(program: &Path, error: io::Error) -> io::Error {
     }
 }
 
+/// Returns the interpreter in a script's `#!` line, if it does not exist.
+pub(super) fn missing_interpreter(program: &Path) -> Option<String> {
+    // Opening a FIFO would block.
+    if !program.is_file() {
+        return None;
+    }
+    let mut start = Vec::new();
+    File::open(program).ok()?.take(START_BYTES_MAX).read_to_end(&mut start).ok()?;
+    let line = str::from_utf8(start.strip_prefix(b"#!")?.split(|byte| *byte == b'\n').next()?).ok()?;
+    let interpreter = line.split([' ', '\t']).find(|word| !word.is_empty())?;
+    let is_missing = interpreter.starts_with('/') && matches!(Path::new(interpreter).try_exists(), Ok(false));
+    is_missing.then(|| interpreter.escape_debug().to_string())
+}
+
 fn cause(start: &[u8]) -> Option<String> {
     let marked: [&[u8]; 3] = [b"\xef\xbb\xbf#!", b"\xff\xfe#\0!\0", b"\xfe\xff\0#\0!"];
     if marked.iter().any(|mark| start.starts_with(mark)) {

@@ -1,4 +1,4 @@
-//! Tests what the commands report about a standby that has a fresh copy, but could not start the workload.
+//! Tests what the commands report about a spare, or a standby with a fresh copy, that could not start the workload.
 
 use std::{
     fs::{self, Permissions},
@@ -78,6 +78,28 @@ fn promotion_warns_about_directory_missing_on_standby_and_continues_without_it()
     fleet.hosts().until(0, "workload data app", |data| data["start_obstacle"].is_null());
     prints(fleet.hosts(), "workload promote app --yes", &["the copy is missing /srv/more", "is running on par-1"]);
     assert_eq!(fs::read_to_string(fleet.data(2).join("rows")).unwrap(), "kept");
+}
+
+#[test]
+fn spare_reports_missing_health_command_and_paths_that_its_user_cannot_open() {
+    let Some(fleet) = DataHosts::start() else { return };
+    let run = fleet.program("app", IDLE);
+    let check = fleet.program("check", "#!/bin/sh\n");
+    for host in [1, 2] {
+        fleet.bed.engine(host).run("mkdir /srv/work; touch /srv/app.env; chmod 755 /srv /srv/work /srv/app.env");
+    }
+    let settings = format!("--user nobody --workdir /srv/work --env-file /srv/app.env --health-command {check}");
+    fleet.hosts().cli(0, &format!("workload add app --run {run} {settings} --on fra-1 --on par-1")).done();
+    // Each change is found before the earlier changes, so none has to be undone.
+    for (change, expected) in [
+        ("rm /srv/check", "its health command could not run: the program /srv/check does not exist"),
+        ("chmod 600 /srv/app.env", "cannot read the environment file /srv/app.env"),
+        ("chmod 700 /srv/work", "cannot enter the working directory /srv/work"),
+    ] {
+        fleet.bed.engine(2).run(change);
+        let is_reported = |shown: &Value| shown["status"]["candidates"][1]["obstacle"].to_string().contains(expected);
+        fleet.hosts().until(0, "workload show app", is_reported);
+    }
 }
 
 /// A project's relative directories are in the node's data directory, which has the same path on every real host.

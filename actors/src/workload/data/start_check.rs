@@ -8,7 +8,7 @@ use postroad_core::level::Level;
 use super::jobs::JobRunner;
 use crate::{ports::sleep, workload::start_checks};
 
-/// The time between two checks. Each looks up a user and at most three paths.
+/// The time between two checks. Each looks up a user and a few paths.
 const INTERVAL: Duration = Duration::from_secs(10);
 
 /// Checks this host for as long as the custodian runs.
@@ -34,5 +34,5 @@ async fn find_obstacle(runner: &JobRunner) -> Option<String> {
     if !is_standby {
         return None;
     }
-    start_checks::find_obstacle(node, &runner.workloads.replicas, view.program).await
+    start_checks::find_obstacle(node, &runner.workloads.replicas, &runner.workload, view.program).await
 }
