@@ -18,20 +18,22 @@ pub(super) const ROUTES: &[Route] = &[
 
 impl ApiState {
     /// Checks for problems so that their start times are recorded, and passes them to the notifier if this node sends
-    /// alerts. If `asks_nodes` is set, other nodes are queried for their problems. Otherwise, their last responses are
-    /// used.
+    /// alerts. Other nodes are queried for their problems if `asks_nodes` is set, or if one of them has just reported a
+    /// new problem. Otherwise, their last responses are used.
     pub(super) async fn observe_problems(&self, asks_nodes: bool, recent: &mut RecentProblems) {
         let status = self.status().await.into_inner();
-        let recent = recent.note(&status.problems);
+        let remembered = recent.note(&status.problems);
         let alert = &self.node.components().alert;
         if !alert.is_notifying() {
             return;
         }
-        if asks_nodes {
+        if asks_nodes || recent.needs_confirmation() {
             self.poll_all_nodes().await;
         }
         let cards = self.own_overview().await.cards;
-        alert.observe(alerts_of_each(status.problems, &recent, &cards, self.context().me));
+        let found = alerts_of_each(status.problems, &remembered, &cards, self.context().me);
+        recent.note_reported(&found);
+        alert.observe(found);
     }
 
     /// Lists the alerts. Works on any node.

@@ -1,7 +1,7 @@
 //! Merges this node's alerts with those reported by other nodes into one cluster-wide list. An operator who looks at
 //! one node must be able to see a stuck actor on any other node.
 
-use std::collections::{BTreeMap, btree_map::Entry};
+use std::collections::{BTreeMap, BTreeSet, btree_map::Entry};
 
 use postroad_actors::problem::{Problem, Severity};
 use postroad_api::page::{node_stats::NodeStats, overview::NodeCard};
@@ -20,22 +20,49 @@ const CLUSTER_WIDE_CODE: &str = "POLICY_LEASE_ENDING";
 /// rounds.
 pub const REMEMBERED_CHECKS: u64 = 12;
 
-/// The cluster-wide problems from recent checks, each with its age in checks. A node's last response may still contain
-/// a resolved problem, which must not open a new alert.
+/// For how many checks the nodes are queried again after one of them has reported a new problem. This covers the
+/// default delay of an alert.
+const CONFIRMING_CHECKS: u64 = 6;
+
+/// The problems from recent checks. A node's last response may still contain a resolved problem, which must not open a
+/// new alert.
 #[derive(Debug, Default)]
-pub struct RecentProblems(Vec<(u64, Problem)>);
+pub struct RecentProblems {
+    /// The cluster-wide problems, each with its age in checks.
+    fleet: Vec<(u64, Problem)>,
+    /// The code and subject of each problem that only another node reported in the last check.
+    reported: BTreeSet<(String, String)>,
+    confirming_checks_left: u64,
+}
 
 impl RecentProblems {
     /// Records the result of one check, and returns all remembered problems.
     pub fn note(&mut self, known: &[Problem]) -> Vec<Problem> {
         let fleet = || known.iter().filter(|problem| !problem.local);
-        self.0.retain_mut(|(age, old)| {
+        self.fleet.retain_mut(|(age, old)| {
             *age += 1;
             *age <= REMEMBERED_CHECKS
                 && !fleet().any(|problem| problem.code == old.code && problem.subject == old.subject)
         });
-        self.0.extend(fleet().map(|problem| (0, problem.clone())));
-        self.0.iter().map(|(_, problem)| problem.clone()).collect()
+        self.fleet.extend(fleet().map(|problem| (0, problem.clone())));
+        self.fleet.iter().map(|(_, problem)| problem.clone()).collect()
+    }
+
+    /// Records the result of [`alerts_of_each`].
+    pub(crate) fn note_reported(&mut self, found: &[(Problem, Option<String>)]) {
+        let reported = found.iter().filter(|(_, reporter)| reporter.is_some());
+        let reported: BTreeSet<_> =
+            reported.map(|(problem, _)| (problem.code.clone(), problem.subject.clone())).collect();
+        let has_new = !reported.is_subset(&self.reported);
+        self.confirming_checks_left =
+            if has_new { CONFIRMING_CHECKS } else { self.confirming_checks_left.saturating_sub(1) };
+        self.reported = reported;
+    }
+
+    /// Whether the next check must query the nodes. Otherwise a single response would count as current until the next
+    /// round, which is long enough to open an alert.
+    pub(crate) fn needs_confirmation(&self) -> bool {
+        self.confirming_checks_left > 0 && !self.reported.is_empty()
     }
 }
 
@@ -195,6 +222,26 @@ mod tests {
                 assert_eq!(check(Vec::new()), [], "{code}");
             }
             assert_eq!(check(Vec::new()).len(), 1, "an alert that the node keeps reporting stays active");
+        }
+    }
+
+    #[test]
+    fn new_problem_of_another_node_is_confirmed_until_its_alert_is_due() {
+        let problem = alert("SESSION_DOWN", "relay ams on web", "it is not connected", 1, true);
+        let reported = [(problem.clone(), Some("web".to_owned()))];
+        let mut recent = RecentProblems::default();
+        recent.note_reported(&[(problem, None)]);
+        assert!(!recent.needs_confirmation(), "the leader's own problems are always current");
+        for _ in 0..CONFIRMING_CHECKS {
+            recent.note_reported(&reported);
+            assert!(recent.needs_confirmation());
+        }
+        recent.note_reported(&reported);
+        assert!(!recent.needs_confirmation(), "a lasting problem must not keep the fleet busy");
+
+        for (found, expected) in [(&[][..], false), (&reported[..], true), (&[][..], false)] {
+            recent.note_reported(found);
+            assert_eq!(recent.needs_confirmation(), expected);
         }
     }
 
