@@ -179,6 +179,7 @@ impl Default for Window {
     }
 }
 
+// The methods that run for every message are inline, because release builds optimize this crate for size.
 impl Window {
     /// Skips the bytes that the flow sent before this window was created, such as early data or bytes on earlier
     /// streams.
@@ -190,12 +191,14 @@ impl Window {
     }
 
     /// The bytes in flight: sent, but not yet known to be consumed by the reader.
+    #[inline]
     #[must_use]
     pub const fn under_way(&self) -> u64 {
         self.sent - self.taken
     }
 
     /// The index of the flow's class.
+    #[inline]
     #[must_use]
     pub fn class(&self) -> usize {
         CLASSES.iter().rposition(|class| class.after <= self.streak).unwrap_or(0)
@@ -203,12 +206,14 @@ impl Window {
 
     /// The bytes that this flow counts against its class. A slow reader counts as zero once it has consumed its first
     /// window.
+    #[inline]
     #[must_use]
     pub const fn class_bytes(&self) -> u64 {
         self.under_way().saturating_sub(CREDIT_BYTES_SLOW)
     }
 
     /// Returns how many bytes may be in flight now.
+    #[inline]
     #[must_use]
     pub fn size(&self, conditions: &Conditions, carrier: Carrier) -> u64 {
         let free_bytes = FLOW_BUDGET_BYTES.saturating_sub(conditions.used_bytes);
@@ -231,12 +236,14 @@ impl Window {
 
     /// Returns how many more bytes may be sent in a window of this size. Less than an eighth of the window is rounded
     /// down to 0, because reads would otherwise keep getting smaller.
+    #[inline]
     #[must_use]
     pub fn room(&self, size: u64) -> u64 {
         let available = size.saturating_sub(self.under_way());
         if available < size / 8 || self.asks.len() >= CREDIT_ASKS_MAX { 0 } else { available }
     }
 
+    #[inline]
     pub fn note_sent(&mut self, bytes: u64, carrier: Carrier) {
         self.sent += bytes;
         if carrier == Carrier::Circuit {
@@ -244,17 +251,20 @@ impl Window {
         }
     }
 
+    #[inline]
     fn unasked_bytes(&self) -> u64 {
         self.sent - self.asks.back().map_or(self.taken, |ask| ask.offset)
     }
 
     /// Whether the flow must send an `Ask` immediately to avoid blocking.
+    #[inline]
     #[must_use]
     pub fn must_ask(&self, size: u64) -> bool {
         self.unasked_bytes() >= size / 2 || self.writes >= CREDIT_WRITES_PER_ASK || self.room(size) == 0
     }
 
     /// Whether the flow should send an `Ask` soon, because it would otherwise hold part of the budget forever.
+    #[inline]
     #[must_use]
     pub fn should_ask(&self) -> bool {
         self.asks.is_empty() && self.under_way() > CREDIT_BYTES_MIN

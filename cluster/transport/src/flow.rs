@@ -44,7 +44,7 @@ use std::{
 
 use bytes::Bytes;
 use postroad_cluster::{
-    limits::FLOW_READ_BYTES,
+    limits::{FLOW_MESSAGE_BYTES, FLOW_READ_BYTES},
     relays::{credit::Carrier, wire::flow::ResetCode},
 };
 use quinn::{RecvStream, SendStream, StoppedError, VarInt};
@@ -318,6 +318,10 @@ async fn on_stream(
                 yield_now().await;
             }
             messages::note(count);
+            if count < FLOW_MESSAGE_BYTES {
+                // A small message has usually emptied the socket, and polling is cheaper than a read that fails.
+                break;
+            }
         }
     }
 }

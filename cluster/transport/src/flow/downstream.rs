@@ -34,14 +34,16 @@ pub(super) async fn downstream(
     while !out.has_ended {
         let offset = counters.received_bytes();
         let has_piece = || pieces.next_offset().is_some_and(|next| next <= offset);
-        // This is all the state that an idle flow holds while it waits.
-        let first = tokio::select! {
+        // This is all the state that an idle flow holds while it waits. The second slot shows whether there is more
+        // than one chunk, which would otherwise take another read of the stream.
+        let mut first = [Bytes::new(), Bytes::new()];
+        let count = tokio::select! {
             biased;
             () = poll_fn(|_| if has_piece() { Poll::Ready(()) } else { Poll::Pending }) => {
                 out.write(&mut []).await?;
                 continue;
             }
-            first = recv.read_chunk(usize::MAX, true) => first?,
+            count = recv.read_chunks(&mut first) => count?,
             lane = poll_fn(|context| {
                 lanes.map_or(Poll::Pending, |lanes| queue.poll_at(context, lanes.slot(), offset))
             }) => {
@@ -54,19 +56,18 @@ pub(super) async fn downstream(
                 return Err(FlowEnd::TcpReset(out.write.failure));
             }
         };
-        let Some(first) = first else {
+        let Some(count) = count else {
             // Trunk pieces may have arrived since the last check.
             out.write(&mut []).await?;
             return if pieces.next_offset().is_some() { Err(LaneError::Peer.into()) } else { out.shut_down().await };
         };
         // A small message is a single chunk, so avoid allocating a vector for it.
-        let Some(second) = poll_once(recv.read_chunk(usize::MAX, true)).await.transpose()?.flatten() else {
-            out.write(&mut [first.bytes]).await?;
+        if count == 1 {
+            out.write(&mut first[..1]).await?;
             continue;
-        };
+        }
         let mut chunks = vec![Bytes::new(); FLOW_CHUNKS];
-        chunks[0] = first.bytes;
-        chunks[1] = second.bytes;
+        chunks[..2].swap_with_slice(&mut first);
         let more = poll_once(recv.read_chunks(&mut chunks[2..])).await;
         let count = 2 + more.transpose()?.flatten().unwrap_or(0);
         out.write(&mut chunks[..count]).await?;
@@ -122,6 +123,9 @@ impl AppWriter<'_> {
     /// Performs one write of at most `bytes_max` bytes.
     async fn write_some(&mut self, chunks: &mut [Bytes], bytes_max: usize) -> Result<(), FlowEnd> {
         let written = poll_fn(|context| {
+            if let [chunk] = &*chunks {
+                return self.write.poll_write(context, &[IoSlice::new(&chunk[..chunk.len().min(bytes_max)])]);
+            }
             let mut slices = [IoSlice::new(&[]); FLOW_CHUNKS];
             let mut count = 0;
             let mut remaining = bytes_max;
