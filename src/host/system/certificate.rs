@@ -1,6 +1,6 @@
 //! Loads this host's TLS server certificate, and reloads it when its files change.
 
-mod server;
+mod key_exchange;
 
 use std::{
     fs,
@@ -15,13 +15,12 @@ use postroad_transport::tls::crypto_provider;
 use tokio::time::timeout;
 pub use tokio_rustls::TlsAcceptor;
 use tokio_rustls::rustls::{
-    Error, InconsistentKeys,
+    Error, InconsistentKeys, ServerConfig,
     pki_types::{CertificateDer, PrivateKeyDer, pem::PemObject as _},
+    server::{ClientHello, ResolvesServerCert},
     sign,
 };
 
-#[doc(hidden)]
-pub use self::server::TlsServer;
 use crate::{
     config::Console,
     input::pem,
@@ -229,14 +228,8 @@ impl ServerCertificate {
     /// # Errors
     /// Cannot fail with the TLS versions that are compiled in.
     pub fn acceptor(self: &Arc<Self>, protocols: &[&str]) -> Result<TlsAcceptor, Failure> {
-        Ok(TlsAcceptor::from(self.server(protocols)?.with_p384()))
-    }
-
-    /// Like [`Self::acceptor`], but with cheaper handshakes.
-    #[doc(hidden)]
-    pub fn server(self: &Arc<Self>, protocols: &[&str]) -> Result<TlsServer, Failure> {
         let served = Arc::clone(self);
-        TlsServer::new(protocols, move |_| Some(Arc::clone(&read(&served.current))))
+        acceptor(protocols, move |_| Some(Arc::clone(&read(&served.current))))
             .map_err(|error| Failure::failed(self.files.unusable, error.to_string()))
     }
 }
@@ -250,7 +243,26 @@ pub fn acceptor(
     protocols: &[&str],
     choose: impl Fn(Option<&str>) -> Option<Arc<CertifiedKey>> + Send + Sync + 'static,
 ) -> Result<TlsAcceptor, Error> {
-    Ok(TlsAcceptor::from(TlsServer::new(protocols, choose)?.with_p384()))
+    let builder = ServerConfig::builder_with_provider(Arc::new(key_exchange::provider()));
+    let builder = builder.with_safe_default_protocol_versions()?.with_no_client_auth();
+    let mut config = builder.with_cert_resolver(Arc::new(Resolver(choose)));
+    config.alpn_protocols = protocols.iter().map(|name| name.as_bytes().to_vec()).collect();
+    Ok(TlsAcceptor::from(Arc::new(config)))
+}
+
+struct Resolver<F>(F);
+
+impl<F> std::fmt::Debug for Resolver<F> {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("Resolver")
+    }
+}
+
+impl<F: Fn(Option<&str>) -> Option<Arc<CertifiedKey>> + Send + Sync> ResolvesServerCert for Resolver<F> {
+    fn resolve(&self, hello: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
+        key_exchange::note_hello(&hello);
+        self.0(hello.server_name())
+    }
 }
 
 #[cfg(test)]

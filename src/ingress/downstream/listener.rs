@@ -12,7 +12,7 @@ use postroad_cluster::{
     workload::listeners::Port,
 };
 use postroad_host::system::{
-    certificate::TlsServer,
+    certificate::TlsAcceptor,
     handover::kept::{self, Keeping},
 };
 use postroad_runtime::locks::lock;
@@ -62,7 +62,7 @@ enum State {
 pub(super) struct Socket {
     listener: TcpListener,
     _keeping: Keeping,
-    tls: Option<TlsServer>,
+    tls: Option<TlsAcceptor>,
 }
 
 impl HttpListener {
@@ -147,7 +147,7 @@ impl HttpListener {
         self: &Arc<Self>,
         mut tcp: TcpStream,
         peer: SocketAddr,
-        tls: Option<TlsServer>,
+        tls: Option<TlsAcceptor>,
         member: Member,
     ) {
         let Some(place) = self.slots.acquire(peer.ip(), true) else {
@@ -168,7 +168,7 @@ impl HttpListener {
     }
 
     /// Serves a client in a task of its own. A surplus connection gets only as much time as a handshake may take.
-    fn spawn_client(&self, tcp: TcpStream, peer: IpAddr, tls: Option<TlsServer>, member: Member) {
+    fn spawn_client(&self, tcp: TcpStream, peer: IpAddr, tls: Option<TlsAcceptor>, member: Member) {
         let is_proxy = self.policy.trusted.contains(peer);
         WATCH.record(peer, is_proxy, || Some(tcp.local_addr().ok()?.ip()));
         let Some(place) = self.slots.acquire(peer, is_proxy) else {

@@ -15,7 +15,7 @@ use std::{
 
 use hyper::StatusCode;
 use postroad_host::system::{
-    certificate::TlsServer,
+    certificate::TlsAcceptor,
     net::{keep_alive, receive::TcpConnection},
 };
 use postroad_runtime::locks::lock;
@@ -55,7 +55,7 @@ pub(crate) async fn serve(
     tcp: TcpStream,
     client: Arc<Client>,
     _listed: Option<Listed>,
-    tls: Option<TlsServer>,
+    tls: Option<TlsAcceptor>,
     proxy: Arc<Proxy>,
 ) {
     let Some(stream) = Box::pin(open(tcp, &client, tls)).await else {
@@ -67,7 +67,7 @@ pub(crate) async fn serve(
     }
 }
 
-async fn open(tcp: TcpStream, client: &Arc<Client>, tls: Option<TlsServer>) -> Option<ClientStream> {
+async fn open(tcp: TcpStream, client: &Arc<Client>, tls: Option<TlsAcceptor>) -> Option<ClientStream> {
     // An error means that the client is gone.
     let _ = tcp.set_nodelay(true);
     let _ = keep_alive(&SockRef::from(&tcp));
@@ -101,7 +101,7 @@ async fn open(tcp: TcpStream, client: &Arc<Client>, tls: Option<TlsServer>) -> O
 async fn handshake(
     tcp: Pin<Box<TimeoutStream<TcpConnection>>>,
     client: &Arc<Client>,
-    tls: TlsServer,
+    tls: TlsAcceptor,
 ) -> io::Result<Option<ClientStream>> {
     let mut first = [0];
     TimeoutStream::get_ref(&*tcp).peek(&mut first).await?;

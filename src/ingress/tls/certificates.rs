@@ -27,7 +27,7 @@ use postroad_cluster::{
 use postroad_host::{
     config::http::Http,
     output::{errors::Failure, format::now},
-    system::certificate::{CertifiedKey, TlsServer},
+    system::certificate::{self, CertifiedKey, TlsAcceptor},
 };
 use postroad_runtime::locks::{lock, read, write};
 use tokio::task::spawn_blocking;
@@ -51,10 +51,10 @@ pub(crate) struct Certificates {
 
 impl Certificates {
     /// Returns a TLS acceptor for these ALPN protocols. Fails if a configuration error keeps the port closed.
-    pub(crate) fn acceptor(self: &Arc<Self>, protocols: &[&str]) -> Result<TlsServer, Failure> {
+    pub(crate) fn acceptor(self: &Arc<Self>, protocols: &[&str]) -> Result<TlsAcceptor, Failure> {
         read(&self.table).as_ref().map_err(Failure::clone)?;
         let served = Arc::clone(self);
-        TlsServer::new(protocols, move |name| served.for_client(name))
+        certificate::acceptor(protocols, move |name| served.for_client(name))
             .map_err(|error| Failure::refused("HTTP_CERTIFICATE", error.to_string()))
     }
 

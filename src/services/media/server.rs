@@ -48,7 +48,7 @@ const STOP_TIMEOUT: Duration = Duration::from_millis(500);
 pub fn config(certificate: &Arc<ServerCertificate>, drafts: &[u8]) -> Result<ServerConfig, Failure> {
     let protocols: Vec<String> = drafts.iter().copied().map(wire::protocol).collect();
     let protocols: Vec<&str> = protocols.iter().map(String::as_str).chain([HTTP_3]).collect();
-    let tls = QuicServerConfig::try_from(certificate.server(&protocols)?.without_p384());
+    let tls = QuicServerConfig::try_from(Arc::clone(certificate.acceptor(&protocols)?.config()));
     let mut config = ServerConfig::with_crypto(Arc::new(tls.expect("ring supports QUIC's initial cipher")));
     config.transport_config(Arc::new(transport(CLIENT_IDLE_TIMEOUT / 4, CLIENT_IDLE_TIMEOUT)));
     Ok(config)
