@@ -186,6 +186,8 @@ fn default_servers_keep_roles_during_monitor_errors_and_replicas_get_no_writes()
     let balancer = balance(&cluster, "en");
     balancer.settle("1", &["2"]);
     monitor_errors_do_not_affect_clients(&cluster, &balancer);
+    probes_need_no_disk_space(&cluster, &balancer);
+    probes_leave_no_transaction_open(&cluster, &balancer);
 
     let no_primary = |part: &str| {
         until(part, || balancer.status()["no_primary"].as_str().filter(|why| why.contains(part)).map(drop));
@@ -206,6 +208,38 @@ fn default_servers_keep_roles_during_monitor_errors_and_replicas_get_no_writes()
     balance_with(&cluster, "en", "circular_replication = true").settle("2", &[]);
     cluster.ask(1, "STOP SLAVE");
     balancer.settle("2", &[]);
+}
+
+/// Demotes the primary and promotes it again, which proves that probes have succeeded on both nodes.
+fn demotion_is_detected(cluster: &Mariadb, balancer: &Balancer) {
+    cluster.ask(0, "SET GLOBAL read_only = 1");
+    until("the balancer has detected the demotion", || {
+        balancer.status()["no_primary"].as_str()?.starts_with("2 accepts writes but replicates").then_some(())
+    });
+    cluster.ask(0, "SET GLOBAL read_only = 0");
+    balancer.settle("1", &["2"]);
+}
+
+/// The size limit makes temporary tables fail, as they do on a full disk.
+fn probes_need_no_disk_space(cluster: &Mariadb, balancer: &Balancer) {
+    for node in 0..2 {
+        cluster.ask(node, "SET GLOBAL tmp_disk_table_size = 1024; KILL USER monitor");
+    }
+    demotion_is_detected(cluster, balancer);
+    active_sessions_are_counted(cluster, balancer);
+    for node in ["1", "2"] {
+        until("the probes succeed", || balancer.node(node)["probe_error"].is_null().then_some(()));
+    }
+    for node in 0..2 {
+        cluster.ask(node, "SET GLOBAL tmp_disk_table_size = DEFAULT");
+    }
+}
+
+fn probes_leave_no_transaction_open(cluster: &Mariadb, balancer: &Balancer) {
+    cluster.ask(0, "SET GLOBAL autocommit = 0; KILL USER monitor");
+    demotion_is_detected(cluster, balancer);
+    cluster.ask(0, "SET lock_wait_timeout = 20; ALTER TABLE ops.failover COMMENT 'changed'");
+    cluster.ask(0, "SET GLOBAL autocommit = 1");
 }
 
 fn monitor_errors_do_not_affect_clients(cluster: &Mariadb, balancer: &Balancer) {

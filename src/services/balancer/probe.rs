@@ -4,6 +4,7 @@
 //! |---|---|
 //! | PostgreSQL queries | `probe/postgres.rs` |
 //! | MariaDB and MySQL queries | `probe/mariadb.rs` |
+//! | Their process list | `probe/processes.rs` |
 //! | Comparing a replica's transactions with the primary's | `probe/gtids.rs`, `probe/primary_log.rs` |
 //! | Patroni's leader lock | `probe/patroni.rs` |
 //! | Probes defined in the configuration | `probe/custom.rs` |
@@ -25,6 +26,7 @@ mod password;
 mod patroni;
 mod postgres;
 mod primary_log;
+mod processes;
 mod refusal;
 mod row;
 mod session;

@@ -15,32 +15,24 @@ use postroad_core::collect::Collect;
 use super::{
     gtids::Gtids,
     primary_log::PrimaryLog,
+    processes,
     row::{Row, number, only, text, yes},
     session::Session,
     settings::ProbeSettings,
 };
 
-/// Counts the active sessions of all accounts, excluding replication threads and the probe itself.
-const ACTIVE: &str = "(SELECT COUNT(*) FROM information_schema.processlist
-         WHERE command NOT IN ('Sleep', 'Daemon', 'Binlog Dump', 'Binlog Dump GTID', 'Slave_IO', 'Slave_SQL',
-                               'Slave_worker', 'Connect')
-           AND user <> 'system user' AND id <> CONNECTION_ID()) AS active";
-
 /// The status variables that are read, if the server has them.
 const STATUS: &str = "'SLAVES_RUNNING', 'SLAVE_RUNNING', 'WSREP_PROVIDER_NAME', 'WSREP_READY', 'WSREP_CLUSTER_STATUS',
          'WSREP_LOCAL_STATE_COMMENT', 'WSREP_CLUSTER_STATE_UUID', 'WSREP_CLUSTER_SIZE', 'WSREP_GCOMM_UUID'";
 
-/// The MariaDB-specific columns. Reading MariaDB's replica status needs an extra privilege, so the probe reads the
-/// process list and status variables instead.
+/// The MariaDB-specific columns.
 const MARIADB: &str = "@@global.gtid_current_pos AS written, @@global.gtid_slave_pos AS replayed,
-       CONCAT_WS(',', @@global.gtid_slave_pos, @@global.gtid_binlog_state) AS known,
-       (SELECT COUNT(*) FROM information_schema.processlist WHERE command IN ('Slave_IO', 'Slave_SQL')) AS replicating";
+       CONCAT_WS(',', @@global.gtid_slave_pos, @@global.gtid_binlog_state) AS known";
 
 /// The MySQL-specific columns.
 const MYSQL: &str =
     "@@global.gtid_executed AS written, @@global.gtid_executed AS replayed, @@global.gtid_mode AS counts,
-       @@global.offline_mode AS offline, @@global.server_uuid AS uuid,
-       (SELECT COUNT(*) FROM information_schema.processlist WHERE user = 'system user') AS replicating";
+       @@global.offline_mode AS offline, @@global.server_uuid AS uuid";
 
 /// The placeholder for a MariaDB replica's source, because the probe is not allowed to query which server it streams
 /// from.
@@ -51,7 +43,7 @@ type Statement = fn(&str) -> &'static str;
 
 /// The queries of one product and version.
 struct Dialect {
-    /// The product-specific columns: `written`, `replayed`, `replicating`, and `counts` if GTIDs can be disabled.
+    /// The product-specific columns: `written`, `replayed`, and `counts` if GTIDs can be disabled.
     own: &'static str,
     /// The table of its status variables.
     status: &'static str,
@@ -103,11 +95,11 @@ pub(super) async fn run_probe(
     let Dialect { own, status, .. } = dialect;
     let query = format!(
         "SELECT @@global.server_id AS identity, @@global.read_only AS read_only, @@global.log_bin AS followed,
-       @@global.max_connections AS connections_max, @@version AS version, {ACTIVE}, {own},
+       @@global.max_connections AS connections_max, @@version AS version, {own},
        (SELECT variable_value FROM {status} WHERE variable_name = 'THREADS_CONNECTED') AS connections,
        (SELECT GROUP_CONCAT(variable_name, '=', variable_value) FROM {status} WHERE variable_name IN ({STATUS})) AS status"
     );
-    let row = only(session.rows(&query).await?)?;
+    let row = processes::row_with_counts(session, settings.engine, &query).await?;
     // Check for offline mode explicitly. It still admits administrators, and the monitoring account may be one.
     if yes(&row, "offline").unwrap_or(false) {
         return Err(ProbeError::new(ProbeErrorKind::Offline, "offline_mode is on"));
@@ -320,8 +312,7 @@ async fn replicas(
             return rows?.iter().take(REPLICAS_MAX).map(id).collect();
         }
     }
-    let rows =
-        session.rows("SELECT host FROM information_schema.processlist WHERE command LIKE 'Binlog Dump%'").await?;
+    let rows = processes::log_senders(session).await?;
     if rows.is_empty() && !can_list_sessions(session).await? {
         return Err(ProbeError::new(
             ProbeErrorKind::Rights,

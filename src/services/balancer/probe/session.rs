@@ -84,6 +84,9 @@ async fn mysql(login: &Login, password: Option<&str>) -> Result<Session, ProbeEr
         // Errors are ignored, because other servers do not have this variable, and any other error recurs on the next
         // query.
         let _ = connection.query_drop("SET SESSION wsrep_sync_wait = 0").await;
+        // If the server's default is off, the epoch query would start a transaction that never ends. That transaction
+        // would keep reading the old epoch, and would block schema changes to the epoch's table.
+        let _ = connection.query_drop("SET SESSION autocommit = 1").await;
     }
     Ok(Session::Mysql { connection: Box::new(connection), _carrier: carrier })
 }
