@@ -224,7 +224,7 @@ pub enum StartError {
 pub async fn start_after(options: Options, handover: &dyn Handover) -> Result<BalancerHandle, StartError> {
     let clock = Arc::clone(&options.clock);
     let network = Arc::clone(&options.network);
-    let memory = options.store.map(|store| StateStore::new(store, "nodes"));
+    let memory = options.store.map(StateStore::standalone);
     let shared = Shared::new("balancer".to_owned(), PARCEL_KIND.to_owned(), clock, network, options.config, memory);
     for listener in &shared.frontends {
         let port = listener.port;

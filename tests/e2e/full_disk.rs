@@ -1,10 +1,15 @@
-//! Tests the warnings about disks that fill up, and moves to a node whose data directory is on a full disk.
+//! Tests the warnings about disks that fill up, and moves to a node whose data directory is on a full disk. Also
+//! tests a database balancer on a full disk.
 
 use std::fs;
 
 use postroad_test_support::{
+    balancer::Balancer,
     data_hosts::{DATA, DataHosts, problem},
     engines::{EngineEnv, engine::compose_tool, image::Image},
+    mysql_node::{CUSTOM, MysqlNode},
+    servers::until,
+    skip::skip,
     workloads::{NAMES, node_of},
 };
 use serde_json::Value;
@@ -126,4 +131,27 @@ fn engine_and_volume_are_watched_for_free_bytes_and_inodes() {
 
     engine.run(&format!("rm {disk}/empty-*"));
     hosts.until(0, "status", |status| warning(status).is_none());
+}
+
+#[test]
+fn balancer_stores_the_epoch_of_a_failover_once_its_disk_has_space_again() {
+    if !rustix::process::geteuid().is_root() {
+        return skip("mounts need root");
+    }
+    let directory = tempfile::tempdir().unwrap();
+    let disk = directory.path().to_str().unwrap();
+    let mounted = ["unshare", "--mount", "sh", "-c", r#"mount -t tmpfs -o size=8m small "$0" && exec "$@""#, disk];
+    let node = MysqlNode::start("n1", "PRIMARY", "");
+    let proxy = format!("engine = \"custom\"\ndata = \"{disk}/data\"");
+    let monitor = "user = \"monitor\"\npassword = \"watching\"\ntls = \"disabled\"\nperiod_ms = 300";
+    let routing = format!("proxy_protocol = true\nmax_lag_seconds = 0\n{CUSTOM}");
+    let balancer = Balancer::start_under(&mounted, &proxy, &node.line(), monitor, &routing);
+    balancer.settle("n1", &[]);
+
+    let filler = format!("/proc/{}/root{disk}/filler", balancer.supervisor());
+    fs::write(&filler, vec![1; 8 << 20]).unwrap_err();
+    node.says.lock().unwrap().epoch = 2;
+    until("the epoch cannot be stored", || balancer.log().find("the disk is full"));
+    fs::remove_file(filler).unwrap();
+    until("the epoch is stored", || balancer.log().find("all queued writes are stored"));
 }

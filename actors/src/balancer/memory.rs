@@ -9,12 +9,26 @@ use postroad_store::{KeyWrite, NodeStore, Table};
 pub(super) struct StateStore {
     store: NodeStore,
     key: Vec<u8>,
+    /// Whether the balancer runs without a node. A node retries its store's failed writes itself.
+    is_standalone: bool,
 }
 
 impl StateStore {
     /// The row of the balancer `name` in `store`.
     pub(super) fn new(store: NodeStore, name: &str) -> Self {
-        Self { store, key: format!("balancer/{name}").into_bytes() }
+        Self { store, key: format!("balancer/{name}").into_bytes(), is_standalone: false }
+    }
+
+    /// The row of a standalone balancer, which is the only user of `store`.
+    pub(super) fn standalone(store: NodeStore) -> Self {
+        Self { is_standalone: true, ..Self::new(store, "nodes") }
+    }
+
+    /// Retries a write that failed on a full disk. Otherwise, it would stay in memory until the next failover.
+    pub(super) fn retry(&self) {
+        if self.is_standalone {
+            self.store.retry();
+        }
     }
 
     /// Loads the persisted state. If it cannot be read, the balancer starts with an empty state.

@@ -25,6 +25,7 @@ pub(super) struct ProberHandler {
     node: String,
     listed: String,
     probing: Arc<Probing>,
+    store: Option<StateStore>,
 }
 
 impl ProberHandler {
@@ -37,7 +38,7 @@ impl ProberHandler {
             addresses: Addresses::new(listed.clone(), &shared.config.settings, remembered),
             port: shared.config.probes.of(&node),
         });
-        Self { database: shared.database(), node, listed, probing }
+        Self { database: shared.database(), node, listed, probing, store: shared.memory.clone() }
     }
 
     fn send_event(&self, outcome: Box<ProbeResult>, lock: Option<LeaderLock>, me: &Me) {
@@ -92,6 +93,9 @@ impl EffectHandler<Prober> for ProberHandler {
     fn handle_effect(&mut self, effect: Effect, me: &Me) {
         match effect {
             Effect::Probe { probe, within_ms } => {
+                if let Some(store) = &self.store {
+                    store.retry();
+                }
                 let work = Arc::clone(&self.probing).probe_node(probe);
                 me.spawn_for_event(Duration::from_millis(within_ms), Event::Expired { probe }, work);
             }
