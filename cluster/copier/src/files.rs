@@ -98,6 +98,12 @@ pub trait Files: Send + Sync + fmt::Debug + 'static {
         None
     }
 
+    /// The path of a data root on this host, for error messages.
+    #[doc(hidden)]
+    fn root_path(&self, _root: usize) -> Option<String> {
+        None
+    }
+
     /// The timestamp that a file modified now would get.
     fn now(&self) -> i64;
 

@@ -184,7 +184,7 @@ impl Restore {
 
     /// Writes the restore point to other roots, which must be missing or empty.
     pub async fn write_elsewhere(self, files: &Arc<dyn Files>) -> Result<(), Error> {
-        let work = self.site.work(files);
+        let work = self.site.work(files).elsewhere();
         let Self { desired, download, has_relative_links, .. } = self;
         let written = work.on(&self.vault, move |vault, disk| {
             let mut desired = desired.lock();

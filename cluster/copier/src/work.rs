@@ -22,11 +22,13 @@ use crate::{
 pub(crate) struct Disk {
     pub(crate) files: Arc<dyn Files>,
     is_dropped: AtomicBool,
+    /// Whether the roots are outside the workload's data, so that errors must not use the names of the live roots.
+    is_elsewhere: bool,
 }
 
 impl Disk {
     fn new(files: &Arc<dyn Files>) -> Self {
-        Self { files: Arc::clone(files), is_dropped: AtomicBool::new(false) }
+        Self { files: Arc::clone(files), is_dropped: AtomicBool::new(false), is_elsewhere: false }
     }
 
     /// A cancellation point for long jobs. Fails if the call that started the job has been dropped.
@@ -59,7 +61,10 @@ impl Disk {
     /// Formats a place for an error message. Paths are untrusted, so they are quoted and escaped.
     pub(crate) fn name(&self, place: Place<'_>) -> String {
         let root = match place.root {
-            Root::Data(root) => self.files.roots()[root].clone(),
+            Root::Data(root) => match self.files.root_path(root) {
+                Some(path) if self.is_elsewhere => path,
+                _ => self.files.roots()[root].clone(),
+            },
             Root::Own => self.files.own_path().unwrap_or_else(|| "the copier's directory".to_owned()),
         };
         if place.path.is_empty() {
@@ -111,6 +116,12 @@ impl<'a> Work<'a> {
         busy: Arc<RwLock<()>>,
     ) -> Self {
         Self { threads, clock, disk: Arc::new(Disk::new(files)), busy }
+    }
+
+    /// Makes errors show the paths of the roots instead of their names.
+    pub(crate) fn elsewhere(mut self) -> Self {
+        self.disk = Arc::new(Disk { is_elsewhere: true, ..Disk::new(&self.disk.files) });
+        self
     }
 
     pub(crate) fn roots(&self) -> &[String] {

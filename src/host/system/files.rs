@@ -195,6 +195,10 @@ impl Files for SystemFiles {
         self.own.as_ref().map(|own| own.display().to_string())
     }
 
+    fn root_path(&self, root: usize) -> Option<String> {
+        self.paths.get(root).map(|path| path.display().to_string())
+    }
+
     fn now(&self) -> i64 {
         let now = clock_gettime(ClockId::RealtimeCoarse);
         nanoseconds(now.tv_sec, now.tv_nsec)

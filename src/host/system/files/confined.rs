@@ -115,6 +115,10 @@ impl Files for ConfinedFiles {
         self.files.own_path()
     }
 
+    fn root_path(&self, root: usize) -> Option<String> {
+        self.files.root_path(root)
+    }
+
     fn now(&self) -> i64 {
         self.files.now()
     }

@@ -85,6 +85,9 @@ impl Files for Watched {
     fn roots(&self) -> &[String] {
         self.real.roots()
     }
+    fn root_path(&self, root: usize) -> Option<String> {
+        self.real.root_path(root)
+    }
     fn now(&self) -> i64 {
         self.real.now() + self.ahead.load(Relaxed).cast_signed() * 1_000_000_000
     }
@@ -186,7 +189,7 @@ impl Host {
     }
 
     /// Returns roots with the same names in another directory.
-    pub(super) fn elsewhere(&self, directory: &Path) -> Arc<dyn Files> {
+    pub(super) fn elsewhere(&self, directory: &Path) -> Arc<Watched> {
         let roots: Vec<&str> = self.files.roots().iter().map(String::as_str).collect();
         watched(self.path("own"), directory, &roots)
     }

@@ -69,7 +69,7 @@ async fn restore(env: &mut CopierEnv, restore_point: ListedRestorePoint) -> Resu
 /// Makes the owner write a restore point to a new directory, and returns the directory's contents.
 async fn write_elsewhere(env: &mut CopierEnv, restore_point: ListedRestorePoint) -> FileTree {
     let directory = tempfile::tempdir().unwrap();
-    let files = env.owner.elsewhere(directory.path());
+    let files: Arc<dyn Files> = env.owner.elsewhere(directory.path());
     let mut restore = Restore::begin(&mut env.owner.site, &files).await.unwrap();
     fetch(&mut restore, &files, &mut env.standby, env.term, restore_point).await;
     restore.write_elsewhere(&files).await.unwrap();
@@ -124,6 +124,20 @@ async fn env_with_earlier_copy() -> (CopierEnv, ListedRestorePoint, FileTree) {
     env.copy().await;
     env.owner.write("data/uncopied", "only the owner has this");
     (env, ListedRestorePoint { taken, is_on_standby: true }, earlier)
+}
+
+#[tokio::test]
+async fn full_disk_of_another_directory_is_not_reported_as_the_live_data() {
+    let (mut env, restore_point, _) = env_with_earlier_copy().await;
+    let directory = tempfile::tempdir().unwrap();
+    let target = env.owner.elsewhere(directory.path());
+    let files: Arc<dyn Files> = target.clone();
+    let mut restore = Restore::begin(&mut env.owner.site, &files).await.unwrap();
+    fetch(&mut restore, &files, &mut env.standby, env.term, restore_point).await;
+    target.free.store(0, Relaxed);
+    let error = restore.write_elsewhere(&files).await.unwrap_err().to_string();
+    let root = directory.path().canonicalize().unwrap().join("data");
+    assert!(error.contains(&format!("on the disk of {},", root.display())), "{error}");
 }
 
 #[tokio::test]
