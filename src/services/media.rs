@@ -6,6 +6,7 @@
 //! | Parsing and rewriting messages | [`wire`] |
 //! | Streams over raw QUIC and WebTransport | [`session`] |
 //! | The client port | [`server`] |
+//! | Reporting that the port's certificate has expired | `expiry` |
 //! | Resetting the sessions of a crashed process | `restart` |
 //! | Running as part of a node, or standalone | [`port`], [`standalone`] |
 //! | Connecting to relays and detecting dead ones | [`dial`], `monitor` |
@@ -20,6 +21,7 @@
 mod client;
 pub mod dial;
 mod exchange;
+mod expiry;
 mod limits;
 mod monitor;
 mod namespaces;

@@ -3,6 +3,7 @@
 //!
 //! With `--nocapture`, each case prints its longest interruption.
 
+mod certificates;
 mod scripted;
 mod support;
 

@@ -2,7 +2,7 @@
 //! receives the relay's GOAWAY. Client sessions are unsuitable for this, because a client can make a relay close its
 //! session.
 
-use std::{collections::BTreeMap, sync::Arc, time::Duration};
+use std::{collections::BTreeMap, net::SocketAddr, sync::Arc, time::Duration};
 
 use futures_util::future::try_join_all;
 use postroad_cluster::{
@@ -30,6 +30,9 @@ use super::{
 /// How often a relay without a session is dialed. If the relay allows no session without a token, dialing serves as the
 /// ping.
 const DIAL_INTERVAL: Duration = Duration::from_millis(250);
+
+/// How often the certificate of a relay with an open session is verified again. Each check costs the relay a handshake.
+const CERTIFICATE_INTERVAL: Duration = Duration::from_secs(10);
 
 /// A relay that sent GOAWAY is considered available again once a new session has lasted this long without another
 /// GOAWAY.
@@ -67,6 +70,8 @@ struct Monitor {
     last: Option<Observation>,
     /// The address at which the relay last responded. It is cleared when a dial fails.
     address: Option<Registered<String, ReachableRelay>>,
+    /// The same address, but kept after a failed dial, so that the relay can return during a DNS outage.
+    last_address: Option<SocketAddr>,
     round_trip: Duration,
     peer: Option<Arc<Peer>>,
 }
@@ -74,7 +79,8 @@ struct Monitor {
 impl Monitor {
     const fn new(proxy: Arc<Proxy>, relay: Name, server: RelaySpec, drafts: Vec<u8>) -> Self {
         // The first round-trip time is unknown, and includes the name lookup.
-        Self { proxy, relay, server, drafts, last: None, address: None, round_trip: UNRESPONSIVE_MAX, peer: None }
+        let round_trip = UNRESPONSIVE_MAX;
+        Self { proxy, relay, server, drafts, last: None, address: None, last_address: None, round_trip, peer: None }
     }
 
     async fn run(mut self) {
@@ -107,8 +113,11 @@ impl Monitor {
         let setup = &Setup { solicits: true, ..Setup::default() };
         let known_address = self.address.as_ref().map(|address| address.value.address);
         let drafts = self.drafts.iter().take(if known_address.is_some() { 1 } else { usize::MAX });
-        let dial =
-            |draft| proxy.own_dialer.dial(Dial { relay, known_address, draft, setup, ping_interval: PING_INTERVAL });
+        let last_address = self.last_address;
+        let dial = |draft| {
+            let request = Dial { relay, known_address, draft, setup, ping_interval: PING_INTERVAL };
+            proxy.own_dialer.dial_with_fallback(request, last_address)
+        };
         let mut dialled = try_join_all(drafts.copied().map(dial).collect::<Vec<_>>());
         let sessions = if let Ok(sessions) = timeout(self.unresponsive_max(), &mut dialled).await {
             sessions
@@ -126,17 +135,21 @@ impl Monitor {
             address: session.connection.remote_address(),
             handshakes: Semaphore::new(HANDSHAKES_MAX),
         });
+        self.last_address = Some(address.address);
         self.address = Some(self.proxy.addresses.insert(self.server.address.clone(), address));
         let peer = Arc::clone(self.peer.insert(Peer::new(session)));
         let traffic = Arc::clone(&self.proxy.balancer.traffic);
         let expired = async {
             sleep(peer.go_away.wait().await.timeout.clamp(GOAWAY_DURATION_BOUNDS.0, GOAWAY_DURATION_BOUNDS.1)).await;
         };
+        let rejected = certificate_rejected(Arc::clone(&self.proxy), self.server.clone(), &peer.session);
         tokio::select! {
             biased;
             () = self.listen(&peer) => {}
             () = peer.serve(&traffic, respond_locally) => {}
             () = expired => peer.session.close(close::NO_ERROR, ""),
+            // The next dial fails too, and reports the reason.
+            () = rejected => peer.session.close(close::NO_ERROR, ""),
         }
     }
 
@@ -166,6 +179,20 @@ impl Monitor {
                 _ = peer.go_away.wait(), if !peer.go_away.initialized() => {}
                 () = sleep(PING_INTERVAL) => {}
             }
+        }
+    }
+}
+
+/// Waits until the relay's certificate has expired or no longer matches. An open session is unaffected by that, but
+/// every new client needs a handshake. Other failures are ignored, because the relay may only be busy.
+async fn certificate_rejected(proxy: Arc<Proxy>, relay: RelaySpec, session: &Session) {
+    let setup = &Setup { solicits: true, ..Setup::default() };
+    let draft = session.draft;
+    let request = Dial { relay: &relay, known_address: None, draft, setup, ping_interval: PING_INTERVAL };
+    loop {
+        sleep(CERTIFICATE_INTERVAL).await;
+        if proxy.own_dialer.rejects_certificate(request, session.connection.remote_address()).await {
+            return;
         }
     }
 }

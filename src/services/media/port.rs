@@ -21,7 +21,7 @@ use tokio::{
     time::{sleep, timeout},
 };
 
-use super::server::MediaServer;
+use super::{expiry, server::MediaServer};
 
 /// The delay before retrying after the port was in use or the certificate was unusable.
 const RETRY_PAUSE: Duration = Duration::from_secs(2);
@@ -84,8 +84,9 @@ impl MediaPort {
                 if expects_table {
                     _ = timeout(TABLE_TIMEOUT, has_table(&balancer)).await;
                 }
-                let opened = open(balancer, listen, files, sessions, clock).await;
+                let opened = open(Arc::clone(&balancer), listen, files.clone(), sessions, clock).await;
                 *lock(&server) = Some(opened);
+                expiry::watch(balancer, files).await;
             })
         });
         Self { opening, server }

@@ -31,7 +31,7 @@ use postroad_runtime::locks::lock;
 use postroad_trust::sha256;
 use tokio::time::timeout;
 
-use super::server::MediaServer;
+use super::{expiry, server::MediaServer};
 
 /// The longest time that the port stays closed while the first table is activated, which takes one actor turn.
 const FIRST_TABLE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -57,11 +57,11 @@ pub fn run(options: Options) -> Result<(), Failure> {
     runtimes::run_balancer(serve(options))
 }
 
-async fn serve(Options { table: file, listen, certificate, admin }: Options) -> Result<(), Failure> {
+async fn serve(Options { table: file, listen, certificate: files, admin }: Options) -> Result<(), Failure> {
     let signals = BalancerSignals::new()?;
     let sessions = sessions_file(&file, listen);
     let table = table::load(&file)?;
-    let certificate = follow(certificate)?;
+    let certificate = follow(files.clone())?;
     let clock: Arc<dyn Clock> = Arc::new(BootClock::start().map_err(no_clock)?);
     let started = MediaHandle::start_alone(Arc::clone(&clock), Arc::new(SystemEntropy)).await;
     let (handle, mut actors) = started
@@ -70,8 +70,9 @@ async fn serve(Options { table: file, listen, certificate, admin }: Options) -> 
     balancer.load(table);
     let _ = timeout(FIRST_TABLE_TIMEOUT, first_table(&handle)).await;
 
-    let server = MediaServer::start(handle, listen, certificate, &sessions, &clock)
+    let server = MediaServer::start(Arc::clone(&handle), listen, certificate, &sessions, &clock)
         .map_err(|failure| failure.hint("Free the address, or choose another with --listen"))?;
+    tokio::spawn(expiry::watch(handle, files));
     let admin = match admin {
         Some(address) => Arc::clone(&balancer).serve_admin(address).await?.to_string(),
         None => "none".to_owned(),
