@@ -195,7 +195,7 @@ fn balancer_limitations_are_documented() {
     for text in [include_str!("../../docs/database-balancer.md"), &help] {
         let text = text.split_whitespace().collect::<Vec<_>>().join(" ").replace('`', "");
         for limit in
-            ["mixed reads and writes", "may miss a write", "KILL, cancel requests and connection ids belong to"]
+            ["mixed reads and writes", "may miss a write", "KILL, cancel requests and connection IDs belong to"]
         {
             assert!(text.contains(limit), "{limit}: {text}");
         }

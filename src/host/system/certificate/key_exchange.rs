@@ -12,8 +12,8 @@ use std::cell::Cell;
 
 use postroad_transport::tls::crypto_provider;
 use tokio_rustls::rustls::{
-    Error, NamedGroup, ProtocolVersion,
-    crypto::{ActiveKeyExchange, CryptoProvider, SupportedKxGroup, ring::kx_group::SECP384R1},
+    Error, NamedGroup, PeerIncompatible, ProtocolVersion,
+    crypto::{ActiveKeyExchange, CryptoProvider, SupportedKxGroup},
     server::ClientHello,
 };
 
@@ -41,7 +41,8 @@ struct P384IfPreferred;
 
 impl SupportedKxGroup for P384IfPreferred {
     fn start(&self) -> Result<Box<dyn ActiveKeyExchange>, Error> {
-        SECP384R1.start()
+        let group = crypto_provider().kx_groups.into_iter().find(|group| group.name() == self.name());
+        group.ok_or(PeerIncompatible::NoKxGroupsInCommon)?.start()
     }
 
     fn name(&self) -> NamedGroup {
@@ -60,7 +61,7 @@ mod tests {
     use tokio_rustls::TlsConnector;
     use tokio_rustls::rustls::{
         ClientConfig, HandshakeKind, RootCertStore,
-        crypto::ring::kx_group::{SECP256R1, X25519},
+        crypto::ring::kx_group::{SECP256R1, SECP384R1, X25519},
         pki_types::PrivatePkcs8KeyDer,
         version::{TLS12, TLS13},
     };
