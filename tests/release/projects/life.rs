@@ -134,6 +134,8 @@ fn changed_network_is_applied_or_the_deploy_fails() {
     let error = set("", "name: backend, internal: true").failed(3, "WORKLOAD_INVALID");
     assert!(error.contains("docker network rm backend"), "{error}");
     workload(&env, "stop blog");
+    // A replica has stopped once its processes are gone. The engine disconnects the containers a moment later.
+    env.eventually("the engine has recorded the exits", || engine.running().is_empty());
     engine.run("docker network rm backend");
     set("", "name: backend, internal: true").done();
     workload(&env, "start blog");
