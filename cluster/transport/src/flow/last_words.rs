@@ -27,7 +27,7 @@ pub(super) struct ResetDelay {
 }
 
 enum State {
-    /// The last read returned data, which will have been forwarded by the time of the next read.
+    /// The last read returned data, which will have been forwarded by the time of the next read or poll.
     Sending,
     /// A reset may be forwarded from this time on.
     Quiet(MonotonicTime),
@@ -49,6 +49,9 @@ impl ResetDelay {
         context: &mut Context<'_>,
         is_data_in_transit: impl FnOnce() -> bool,
     ) -> Poll<bool> {
+        if matches!(self.state, State::Sending) {
+            self.state = State::Quiet(self.clock.now().saturating_add(RESET_DELAY));
+        }
         // Ask for the confirmation during the fixed delay, so that it does not add a round trip.
         let is_delayed = matches!(self.state, State::Holding(_) | State::AwaitingConfirmation(_));
         let is_unconfirmed = is_delayed && is_data_in_transit();
