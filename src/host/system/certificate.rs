@@ -10,8 +10,10 @@ use std::{
     time::Duration,
 };
 
+use postroad_core::time::WallTime;
 use postroad_runtime::locks::{read, write};
 use postroad_transport::tls::crypto_provider;
+use postroad_trust::certificate_ends;
 use tokio::time::timeout;
 pub use tokio_rustls::TlsAcceptor;
 use tokio_rustls::rustls::{
@@ -201,6 +203,18 @@ impl ServerCertificate {
             }
         });
         Ok(served)
+    }
+
+    /// Returns when the certificate that clients currently get expires.
+    #[doc(hidden)]
+    pub fn expiry(&self) -> Option<WallTime> {
+        certificate_ends(read(&self.current).cert.first()?)
+    }
+
+    /// The path of the certificate's file.
+    #[doc(hidden)]
+    pub fn path(&self) -> &Path {
+        &self.files.certificate
     }
 
     /// Reloads the files. `failed` holds the previous error, so that the same error is logged only once.

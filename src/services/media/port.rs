@@ -84,9 +84,9 @@ impl MediaPort {
                 if expects_table {
                     _ = timeout(TABLE_TIMEOUT, has_table(&balancer)).await;
                 }
-                let opened = open(Arc::clone(&balancer), listen, files.clone(), sessions, clock).await;
+                let (opened, certificate) = open(Arc::clone(&balancer), listen, files, sessions, clock).await;
                 *lock(&server) = Some(opened);
-                expiry::watch(balancer, files).await;
+                expiry::watch(balancer, certificate).await;
             })
         });
         Self { opening, server }
@@ -135,14 +135,18 @@ async fn open(
     files: CertificateFiles,
     sessions: PathBuf,
     clock: Arc<dyn Clock>,
-) -> MediaServer {
+) -> (MediaServer, Arc<ServerCertificate>) {
     let mut reported = None;
     loop {
-        let start = |certificate| MediaServer::start(Arc::clone(&balancer), listen, certificate, &sessions, &clock);
+        let start = |certificate| {
+            let server =
+                MediaServer::start(Arc::clone(&balancer), listen, Arc::clone(&certificate), &sessions, &clock)?;
+            Ok((server, certificate))
+        };
         match ServerCertificate::follow(files.clone()).and_then(start) {
-            Ok(server) => {
+            Ok((server, certificate)) => {
                 tracing::info!(listen = %server.address().unwrap_or(listen), "media balancer listening");
-                return server;
+                return (server, certificate);
             }
             Err(failure) if reported.as_ref() == Some(&failure) => {}
             Err(failure) => report(&balancer, reported.insert(failure)),

@@ -57,11 +57,11 @@ pub fn run(options: Options) -> Result<(), Failure> {
     runtimes::run_balancer(serve(options))
 }
 
-async fn serve(Options { table: file, listen, certificate: files, admin }: Options) -> Result<(), Failure> {
+async fn serve(Options { table: file, listen, certificate, admin }: Options) -> Result<(), Failure> {
     let signals = BalancerSignals::new()?;
     let sessions = sessions_file(&file, listen);
     let table = table::load(&file)?;
-    let certificate = follow(files.clone())?;
+    let certificate = follow(certificate)?;
     let clock: Arc<dyn Clock> = Arc::new(BootClock::start().map_err(no_clock)?);
     let started = MediaHandle::start_alone(Arc::clone(&clock), Arc::new(SystemEntropy)).await;
     let (handle, mut actors) = started
@@ -70,9 +70,9 @@ async fn serve(Options { table: file, listen, certificate: files, admin }: Optio
     balancer.load(table);
     let _ = timeout(FIRST_TABLE_TIMEOUT, first_table(&handle)).await;
 
-    let server = MediaServer::start(Arc::clone(&handle), listen, certificate, &sessions, &clock)
+    let server = MediaServer::start(Arc::clone(&handle), listen, Arc::clone(&certificate), &sessions, &clock)
         .map_err(|failure| failure.hint("Free the address, or choose another with --listen"))?;
-    tokio::spawn(expiry::watch(handle, files));
+    tokio::spawn(expiry::watch(handle, certificate));
     let admin = match admin {
         Some(address) => Arc::clone(&balancer).serve_admin(address).await?.to_string(),
         None => "none".to_owned(),

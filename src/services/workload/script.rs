@@ -30,27 +30,41 @@ const START_BYTES_MAX: u64 = 256;
 
 /// Diagnoses the failure from the start of the program's file, or returns the original error.
 pub(super) fn explain(program: &Path, error: io::Error) -> io::Error {
-    let mut start = Vec::new();
-    let is_read = matches!(Errno::from_io_error(&error), Some(Errno::NOENT | Errno::NOEXEC))
-        && File::open(program).and_then(|file| file.take(START_BYTES_MAX).read_to_end(&mut start)).is_ok();
-    match cause(&start) {
-        Some(cause) if is_read => BadScript(cause).into_error(),
-        _ => error,
+    if matches!(Errno::from_io_error(&error), Some(Errno::NOENT | Errno::NOEXEC))
+        && let Some(start) = read_start(program)
+        && let Some(cause) = cause(&start)
+    {
+        return BadScript(cause).into_error();
     }
+    error
 }
 
 /// Returns the interpreter in a script's `#!` line, if it does not exist.
 pub(super) fn missing_interpreter(program: &Path) -> Option<String> {
+    let line = shebang_line(&read_start(program)?)?;
+    let interpreter = interpreter(&line)?;
+    let is_missing = interpreter.starts_with('/') && matches!(Path::new(interpreter).try_exists(), Ok(false));
+    is_missing.then(|| interpreter.escape_debug().to_string())
+}
+
+fn read_start(program: &Path) -> Option<Vec<u8>> {
     // Opening a FIFO would block.
     if !program.is_file() {
         return None;
     }
     let mut start = Vec::new();
     File::open(program).ok()?.take(START_BYTES_MAX).read_to_end(&mut start).ok()?;
-    let line = str::from_utf8(start.strip_prefix(b"#!")?.split(|byte| *byte == b'\n').next()?).ok()?;
-    let interpreter = line.split([' ', '\t']).find(|word| !word.is_empty())?;
-    let is_missing = interpreter.starts_with('/') && matches!(Path::new(interpreter).try_exists(), Ok(false));
-    is_missing.then(|| interpreter.escape_debug().to_string())
+    Some(start)
+}
+
+/// Returns the text after `#!` in the first line.
+fn shebang_line(start: &[u8]) -> Option<String> {
+    let line = start.strip_prefix(b"#!")?.split(|byte| *byte == b'\n').next()?;
+    Some(String::from_utf8_lossy(line).into_owned())
+}
+
+fn interpreter(line: &str) -> Option<&str> {
+    line.split([' ', '\t']).find(|word| !word.is_empty())
 }
 
 fn cause(start: &[u8]) -> Option<String> {
@@ -58,11 +72,11 @@ fn cause(start: &[u8]) -> Option<String> {
     if marked.iter().any(|mark| start.starts_with(mark)) {
         return Some("it has a byte order mark before #!".to_owned());
     }
-    let line = String::from_utf8_lossy(start.strip_prefix(b"#!")?.split(|byte| *byte == b'\n').next()?);
+    let line = shebang_line(start)?;
     if line.ends_with('\r') {
         return Some("it has Windows line endings (CRLF)".to_owned());
     }
-    let interpreter = line.split([' ', '\t']).find(|word| !word.is_empty())?;
+    let interpreter = interpreter(&line)?;
     let is_missing = !Path::new("/").join(interpreter).exists();
     is_missing.then(|| format!("its interpreter {} is missing", interpreter.escape_debug()))
 }

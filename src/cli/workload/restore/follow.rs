@@ -62,7 +62,10 @@ pub(super) fn follow(
     detach: bool,
 ) -> Result<Output, Failure> {
     let name = &before.name;
-    let warning = directory.filter(|_| before.has_data).map(|directory| live_data_warning(name, directory));
+    let warning = match directory {
+        Some(directory) if before.has_data => Some(live_data_warning(name, directory)),
+        _ => None,
+    };
     if detach {
         let detached = Output { human: continuation_hint(name, "The restore continues"), ..first };
         return Ok(Outcome::Detached.mark(detached.warn(warning)));

@@ -1,8 +1,9 @@
 //! Finds `host` mounts and networks that have disappeared from a spare or a standby. Such a host runs no container that
 //! uses them, so a prune can remove them long after its dry run passed.
 
-use std::{net::IpAddr, path::Path};
+use std::path::Path;
 
+use ipnet::IpNet;
 use postroad_actors::ports::engine::{ContainerPlan, EngineError};
 use postroad_cluster::workload::container::mount::{MountKind, MountOrigin};
 use serde_json::Value;
@@ -61,18 +62,9 @@ fn is_unavailable(name: &str, bridge: Option<&Bridge>, existing: &[Value]) -> bo
 
 /// Whether two subnets in CIDR notation share an address.
 fn overlap(one: &str, other: &str) -> bool {
-    let parse = |subnet: &str| -> Option<(IpAddr, u32)> {
-        let (address, length) = subnet.split_once('/')?;
-        Some((address.parse().ok()?, length.parse().ok()?))
-    };
-    let Some((one, one_length)) = parse(one) else { return false };
-    let Some((other, other_length)) = parse(other) else { return false };
-    let common_bits = match (one, other) {
-        (IpAddr::V4(one), IpAddr::V4(other)) => (one.to_bits() ^ other.to_bits()).leading_zeros(),
-        (IpAddr::V6(one), IpAddr::V6(other)) => (one.to_bits() ^ other.to_bits()).leading_zeros(),
-        _ => return false,
-    };
-    common_bits >= one_length.min(other_length)
+    let Ok(one) = one.parse::<IpNet>() else { return false };
+    let Ok(other) = other.parse::<IpNet>() else { return false };
+    one.contains(&other) || other.contains(&one)
 }
 
 fn shared_networks(plan: &ContainerPlan) -> Networks {
