@@ -62,7 +62,7 @@ enum Verb {
                             connections. You can pass the monitoring account's password in \
                             $POSTROAD_PROXY_PASSWORD.\n\n\
                             Limits: a connection with mixed reads and writes must use the rw port. A read on the ro \
-                            port may miss a write that was just made. KILL, cancel requests and connection ids \
+                            port may miss a write that was just made. KILL, cancel requests and connection IDs \
                             belong to the database node that the connection reached. The exception is an \
                             unencrypted PostgreSQL cancel request on the ro port, which is sent to all nodes.")]
     Database {

@@ -1,14 +1,22 @@
-//! Tests that the balancer reports certificates that keep new clients from connecting.
+//! Tests the balancer's key exchange, and its reports about certificates that keep new clients from connecting.
 
 use std::{fs, sync::Arc};
 
 use data_encoding::BASE64;
 use postroad::{
-    media::{dial, server, session::Session},
+    media::{dial, server, session::Session, wire},
     system::certificate::{CertificateFiles, ServerCertificate},
 };
 use postroad_cluster::media::placement::RelayState;
-use quinn::{Endpoint, ServerConfig};
+use postroad_transport::tls::crypto_provider;
+use quinn::{
+    ClientConfig, Endpoint, ServerConfig,
+    crypto::rustls::QuicClientConfig,
+    rustls::{
+        self, NamedGroup, RootCertStore,
+        pki_types::{CertificateDer, pem::PemObject as _},
+    },
+};
 use rcgen::{CertificateParams, KeyPair, date_time_ymd};
 
 use super::support::MediaSite;
@@ -71,4 +79,22 @@ fn balancer_with_expired_certificate_is_unavailable() {
     let balancer = site.start_balancer();
     balancer.wait_for("media balancer started");
     site.until(|report| report.unavailable.as_ref().is_some_and(|reason| reason.ends_with("has expired")));
+}
+
+#[tokio::test]
+async fn client_that_offers_only_p384_is_accepted() {
+    let site = MediaSite::new();
+    let address = idle_relay(&site, 0).local_addr().unwrap();
+    let mut provider = crypto_provider();
+    provider.kx_groups.retain(|group| group.name() == NamedGroup::secp384r1);
+    let mut roots = RootCertStore::empty();
+    roots.add(CertificateDer::from_pem_file(site.file("certificate")).unwrap()).unwrap();
+    let builder = rustls::ClientConfig::builder_with_provider(Arc::new(provider));
+    let mut tls =
+        builder.with_safe_default_protocol_versions().unwrap().with_root_certificates(roots).with_no_client_auth();
+    tls.alpn_protocols = vec![wire::protocol(DRAFT).into_bytes()];
+    let config = ClientConfig::new(Arc::new(QuicClientConfig::try_from(tls).unwrap()));
+
+    let client = dial::endpoint(([127, 0, 0, 1], 0).into(), None).unwrap();
+    client.connect_with(config, address, "localhost").unwrap().await.unwrap();
 }
