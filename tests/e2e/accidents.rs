@@ -207,8 +207,17 @@ fn unreachable_control_node_can_correct_its_address() {
         });
         if address != hosts.address(2) {
             // Change the leader, so that the leader that this node remembers is out of date.
-            hosts.cli(0, "control step-down").done();
-            hosts.until(0, "control list", |control| control["leader"] == 2);
+            // The successor is the node with the least lag, which is not always ams-2.
+            let mut leader = hosts.until(0, "control list", |control| control["leader"].is_u64())["leader"].clone();
+            for _ in 0..10 {
+                if leader == 2 {
+                    break;
+                }
+                hosts.cli(0, "control step-down").done();
+                let has_changed = |control: &Value| control["leader"].is_u64() && control["leader"] != leader;
+                leader = hosts.until(0, "control list", has_changed)["leader"].clone();
+            }
+            assert_eq!(leader, 2);
         }
     }
     hosts.until(2, "status", |status| status["control"]["leader"].is_u64());

@@ -115,13 +115,37 @@ impl Browser {
         self.send_cdp("Security.setIgnoreCertificateErrors", &json!({ "ignore": true }));
     }
 
+    /// Opens a page. The navigation is repeated if the browser itself abandoned it, which happens if its start page
+    /// loads late, or if another test changes a network interface.
     pub fn open(&mut self, address: &str) {
-        self.ask("POST", "/url", &json!({ "url": address }));
+        for _ in 0..3 {
+            self.ask("POST", "/url", &json!({ "url": address }));
+            let page = self.describe_page();
+            let is_start_page = ["about:", "data:", "chrome:"].iter().any(|scheme| page.starts_with(scheme));
+            if !is_start_page && !page.contains("ERR_NETWORK_CHANGED") {
+                return;
+            }
+            eprintln!("the browser did not open {address}: {page}");
+        }
+        panic!("the browser did not open {address}");
     }
 
     /// Runs a script and returns its result.
     pub fn run(&mut self, script: &str) -> Value {
-        self.ask("POST", "/execute/sync", &json!({ "script": script, "args": [] }))
+        let value = self.try_run(script);
+        assert!(value["error"].is_null(), "{script}: {}\non {}", value["message"], self.describe_page());
+        value
+    }
+
+    fn try_run(&self, script: &str) -> Value {
+        let path = format!("/session/{}/execute/sync", self.session);
+        self.call("POST", &path, &json!({ "script": script, "args": [] }))
+    }
+
+    /// The page's URL and the start of its text.
+    fn describe_page(&self) -> String {
+        let page = self.try_run("return document.documentURI + ' ' + document.body?.innerText.slice(0, 1000)");
+        page.as_str().unwrap_or_default().to_owned()
     }
 
     pub fn text(&mut self, script: &str) -> String {
