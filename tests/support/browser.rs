@@ -115,19 +115,8 @@ impl Browser {
         self.send_cdp("Security.setIgnoreCertificateErrors", &json!({ "ignore": true }));
     }
 
-    /// Opens a page. The navigation is repeated if the browser itself abandoned it, which happens if its start page
-    /// loads late, or if another test changes a network interface.
     pub fn open(&mut self, address: &str) {
-        for _ in 0..3 {
-            self.ask("POST", "/url", &json!({ "url": address }));
-            let page = self.describe_page();
-            let is_start_page = ["about:", "data:", "chrome:"].iter().any(|scheme| page.starts_with(scheme));
-            if !is_start_page && !page.contains("ERR_NETWORK_CHANGED") {
-                return;
-            }
-            eprintln!("the browser did not open {address}: {page}");
-        }
-        panic!("the browser did not open {address}");
+        self.ask("POST", "/url", &json!({ "url": address }));
     }
 
     /// Runs a script and returns its result.

@@ -13,13 +13,15 @@ use std::{
 const PORTS: Range<u16> = 10_000..20_000;
 /// A process reserves this many ports at a time, and holds a file lock on each block until it exits.
 const BLOCK: u16 = 200;
+/// The only port in that range to which browsers refuse to connect.
+const BLOCKED_BY_BROWSERS: u16 = 10_080;
 
 /// A loopback port, for TCP and UDP, that no other test on this machine gets.
 pub fn free_port() -> u16 {
     static TAKEN: Mutex<(Vec<File>, Range<u16>)> = Mutex::new((Vec::new(), 0..0));
     let (locks, left) = &mut *TAKEN.lock().unwrap();
     loop {
-        if let Some(port) = left.find(|port| is_free(*port)) {
+        if let Some(port) = left.find(|port| *port != BLOCKED_BY_BROWSERS && is_free(*port)) {
             return port;
         }
         let (first, lock) =
