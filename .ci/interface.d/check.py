@@ -28,7 +28,10 @@ class Compiler:
     def __init__(self, directory: Path) -> None:
         self.source = directory / "uses.rs"
         messages = map(json.loads, (directory / "artifacts.jsonl").read_text().splitlines())
-        libraries = [it for it in messages if it["reason"] == "compiler-artifact" and "lib" in it["target"]["kind"]]
+        artifacts = [it for it in messages if it["reason"] == "compiler-artifact"]
+        # Cargo gives each crate its own directory, and rustc must also find macros and older versions of crates.
+        self.directories = sorted({Path(file).parent for it in artifacts for file in it["filenames"]})
+        libraries = [it for it in artifacts if "lib" in it["target"]["kind"]]
         # If a crate has several versions, our crates use the newest.
         libraries.sort(
             key=lambda it: [int(number) for number in re.findall(r"\d+", re.split("[@#]", it["package_id"])[-1])]
@@ -56,11 +59,8 @@ class Compiler:
             "--emit=metadata",
             "--cap-lints=allow",
         ]
-        command += [
-            "--error-format=json",
-            f"--out-dir={self.source.parent}",
-            f"-Ldependency={self.crates['postroad'].parent}",
-        ]
+        command += ["--error-format=json", f"--out-dir={self.source.parent}"]
+        command += [f"-Ldependency={directory}" for directory in self.directories]
         command += [f"--extern={name}={file}" for name, file in self.crates.items()]
         done = subprocess.run(command, stderr=subprocess.PIPE, text=True, check=False)
         found: dict[int, str] = {}
