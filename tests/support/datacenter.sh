@@ -323,6 +323,7 @@ be_host() {
 }
 
 install_system() {
+    remove_postroad
     remove_services
     mkdir -p /home /opt /srv /usr/local/{bin,sbin} /var/{cache,log,lib/apt/lists} /etc/{docker,sudoers.d} \
         /etc/ssh/ssh{,d}_config.d /etc/apt/{apt.conf.d,sources.list.d}

@@ -64,6 +64,7 @@ inside() {
     touch "$root/run/test/postroad"
     mount --bind -o ro "$program" "$root/run/test/postroad"
     enter_root "$root"
+    remove_postroad
     remove_services
     printf '[Unit]\nWants=systemd-journald.service\n' >/etc/systemd/system/test.target
     ln -sf /run/test/postroad /usr/local/bin/postroad
@@ -100,10 +101,18 @@ enter_root() {
     mount --make-rshared /
 }
 
+# Tests expect a host that has never had Postroad, but this machine may have it installed. Even a purged package leaves
+# its user behind. Call it only after `enter_root`.
+remove_postroad() {
+    if [ -e /var/lib/dpkg/info/postroad.list ]; then dpkg --purge postroad; fi
+    if getent passwd postroad >/dev/null; then userdel postroad; fi
+    if getent group postroad >/dev/null; then groupdel postroad; fi
+    rm -rf /etc/postroad /etc/needrestart/conf.d/postroad.conf /usr/bin/postroad /var/lib/postroad*
+}
+
 # Prevents this machine's services from starting. Call it only after `enter_root`.
 remove_services() {
-    rm -rf /etc/systemd/system/* /usr/lib/systemd/system/*.wants /usr/lib/systemd/system-generators /etc/fstab \
-        /etc/postroad /var/lib/postroad*
+    rm -rf /etc/systemd/system/* /usr/lib/systemd/system/*.wants /usr/lib/systemd/system-generators /etc/fstab
     printf '[Journal]\nStorage=volatile\nReadKMsg=no\nAudit=\n' >/etc/systemd/journald.conf
     ln -s /dev/null /etc/systemd/system/systemd-journald-audit.socket
 }
