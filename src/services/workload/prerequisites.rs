@@ -4,7 +4,10 @@
 use std::path::Path;
 
 use nix::unistd::{Gid, Uid};
-use postroad_cluster::workload::record::ProgramSpec;
+use postroad_cluster::workload::{
+    record::ProgramSpec,
+    secret::{SecretTarget, SecretUse},
+};
 use postroad_host::system::files::FileUser;
 use rustix::{
     fs::{Access, AtFlags, CWD, accessat},
@@ -13,6 +16,7 @@ use rustix::{
 
 use super::{
     account::{Account, Identity},
+    runner::DEFAULT_PATH,
     script,
 };
 
@@ -48,8 +52,17 @@ fn find_unusable_path(program: &ProgramSpec) -> Option<String> {
         }
     }
     let path = program.command.first().filter(|path| path.starts_with('/'))?;
-    let interpreter = script::missing_interpreter(Path::new(path))?;
+    let interpreter = script::missing_interpreter(Path::new(path), search_path(program))?;
     Some(format!("the interpreter {interpreter} of {path} does not exist on that host"))
+}
+
+/// Returns the process's `PATH`, or `None` if an environment file or a secret may replace it at the start.
+fn search_path(program: &ProgramSpec) -> Option<&str> {
+    let sets_path = |secret: &SecretUse| matches!(&secret.target, SecretTarget::Variable(name) if name == "PATH");
+    if program.settings.env_file.is_some() || program.secrets.iter().any(sets_path) {
+        return None;
+    }
+    Some(program.environment.get("PATH").map_or(DEFAULT_PATH, String::as_str))
 }
 
 #[cfg(test)]
@@ -104,6 +117,40 @@ mod tests {
             fs::set_permissions(&path, Permissions::from_mode(mode)).unwrap();
             let program = ProgramSpec { command: vec![path.clone()], ..ProgramSpec::default() };
             assert_eq!(find_obstacle(&program, None), expected, "{text:?}");
+        }
+    }
+
+    #[test]
+    fn reports_interpreter_that_env_would_not_find() {
+        let directory = tempfile::tempdir().unwrap();
+        let own = directory.path().display().to_string();
+        let path = format!("{own}/serve");
+        let write = |path: &str, text: &str| {
+            fs::write(path, text).unwrap();
+            fs::set_permissions(path, Permissions::from_mode(0o755)).unwrap();
+        };
+        write(&format!("{own}/own-shell"), "");
+        for (line, search_path, env_file, is_missing) in [
+            ("/usr/bin/env sh", None, None, false),
+            ("/usr/bin/env own-shell", None, None, true),
+            ("/usr/bin/env -S own-shell -e", None, None, true),
+            ("/usr/bin/env own-shell", Some(own.as_str()), None, false),
+            // In these cases, only the start shows where `env` searches.
+            ("/usr/bin/env own-shell", Some("/bin:tools"), None, false),
+            ("/usr/bin/env own-shell", None, Some("-/absent"), false),
+            ("/usr/bin/env -S PATH=/opt own-shell", None, None, false),
+            ("/usr/bin/env -S ${SHELL}", None, None, false),
+        ] {
+            write(&path, &format!("#!{line}\n"));
+            let program = ProgramSpec {
+                command: vec![path.clone()],
+                environment: search_path.into_iter().map(|value| ("PATH".to_owned(), value.to_owned())).collect(),
+                settings: ProcessSettings { env_file: env_file.map(str::to_owned), ..ProcessSettings::default() },
+                ..ProgramSpec::default()
+            };
+            let expected =
+                is_missing.then(|| format!("the interpreter own-shell of {path} does not exist on that host"));
+            assert_eq!(find_obstacle(&program, None), expected, "{line} {search_path:?} {env_file:?}");
         }
     }
 }

@@ -48,7 +48,7 @@ pub use crate::deprecated::in_workload_runner::*;
 const ORDERS_MAX: usize = 64;
 
 /// The default `PATH`, which is the same as systemd's default for services.
-const PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
+pub(super) const DEFAULT_PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
 
 /// The placeholder program that a one-off's keeper runs. The real command runs alongside it in the same way as a
 /// `workload exec` command, which gives it its own input and output.
@@ -113,7 +113,7 @@ impl SystemReplicaRunner {
 fn spec(start: ReplicaStart, allowed_users: Option<Vec<String>>) -> ReplicaSpec {
     let mut command = start.program.command.into_iter();
     let mut environment = start.program.environment;
-    environment.entry("PATH".to_owned()).or_insert_with(|| PATH.to_owned());
+    environment.entry("PATH".to_owned()).or_insert_with(|| DEFAULT_PATH.to_owned());
     ReplicaSpec {
         label: ReplicaLabel { policy: start.workload, epoch: start.epoch },
         program: command.next().unwrap_or_default().into(),

@@ -39,12 +39,30 @@ pub(super) fn explain(program: &Path, error: io::Error) -> io::Error {
     error
 }
 
-/// Returns the interpreter in a script's `#!` line, if it does not exist.
-pub(super) fn missing_interpreter(program: &Path) -> Option<String> {
+/// Returns the interpreter in a script's `#!` line, if it does not exist. With the script's `PATH`, this also checks an
+/// interpreter that `env` looks up.
+pub(super) fn missing_interpreter(program: &Path, search_path: Option<&str>) -> Option<String> {
+    let is_absent = |path: &Path| path.is_absolute() && matches!(path.try_exists(), Ok(false));
     let line = shebang_line(&read_start(program)?)?;
     let interpreter = interpreter(&line)?;
-    let is_missing = interpreter.starts_with('/') && matches!(Path::new(interpreter).try_exists(), Ok(false));
-    is_missing.then(|| interpreter.escape_debug().to_string())
+    if is_absent(Path::new(interpreter)) {
+        return Some(interpreter.escape_debug().to_string());
+    }
+    let name = program_of_env(&line)?;
+    let is_missing = search_path?.split(':').all(|directory| is_absent(&Path::new(directory).join(name)));
+    is_missing.then(|| name.to_owned())
+}
+
+/// Returns the name in `/usr/bin/env NAME` or `/usr/bin/env -S NAME ARGUMENTS`. Other options, variables and quotes can
+/// change what `env` runs, so a line that starts with one of them has no known name.
+fn program_of_env(line: &str) -> Option<&str> {
+    let mut words = line.split_ascii_whitespace();
+    if !words.next()?.ends_with("/env") {
+        return None;
+    }
+    let name = words.find(|word| *word != "-S")?;
+    let is_plain = name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"._+-".contains(&byte));
+    (is_plain && !name.starts_with('-')).then_some(name)
 }
 
 fn read_start(program: &Path) -> Option<Vec<u8>> {
