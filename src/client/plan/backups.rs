@@ -14,7 +14,11 @@ use postroad_api::{
         backups::{BackupPage, ListedBackup},
     },
 };
-use postroad_cluster::{id::Name, refusal::Kind, workload::backup::is_same_snapshot};
+use postroad_cluster::{
+    id::Name,
+    refusal::{Kind, code},
+    workload::backup::is_same_snapshot,
+};
 use postroad_core::time::WallTime;
 
 use super::{jobs, outcome::Outcome};
@@ -66,6 +70,12 @@ pub fn compare_with_repositories(client: &Client, page: &mut BackupPage) -> Resu
 fn unreadable_warning(subject: &str, failure: &Failure) -> Option<String> {
     if jobs::is_too_old(failure) {
         return None;
+    }
+    // After a recovery, the last backup may come from a node that was lost. Only its ID is still known.
+    if failure.code == code::NODE_UNKNOWN.as_str() {
+        return Some(format!(
+            "the last backup of {subject} was not checked, because the node that created it is no longer in the cluster"
+        ));
     }
     Some(format!(
         "the last backup of {subject} may no longer exist, because its repository could not be read: {}",
@@ -191,6 +201,13 @@ mod tests {
         for (code, has_warning) in [("NODE_TOO_OLD", false), ("LEVEL_TOO_LOW", false), ("BACKUP_REPOSITORY", true)] {
             assert_eq!(unreadable_warning("the cluster", &Failure::refused(code, "")).is_some(), has_warning, "{code}");
         }
+    }
+
+    #[test]
+    fn a_lost_node_casts_no_doubt_on_its_backups() {
+        let failure = Failure::refused("NODE_UNKNOWN", "n2: there is no node \"n2\"");
+        let warning = unreadable_warning("workload shop", &failure).unwrap();
+        assert!(warning.contains("was not checked") && !warning.contains("n2"), "{warning}");
     }
 
     #[test]
