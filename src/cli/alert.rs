@@ -8,7 +8,7 @@ use postroad_api::{
     endpoint,
     status::alert::{AlertDetails, Alerts, OmittedProblems},
 };
-use postroad_cluster::refusal::Kind;
+use postroad_cluster::{alert::message::Integration, refusal::Kind};
 use postroad_core::time::WallTime;
 use postroad_host::output::{
     errors::Failure,
@@ -111,11 +111,16 @@ fn list(alerts: &Alerts, style: Style) -> String {
         lines.extend(describe(open, alerts.now));
         lines.push(String::new());
     }
-    lines.push(if alerts.open.is_empty() {
-        "No open alerts.".to_owned()
+    // A leader opens alerts only if it can deliver them, and a heartbeat carries no alerts.
+    let delivers = |integration: &Integration| *integration != Integration::Heartbeat;
+    let opens_alerts = alerts.integrations.as_ref().is_none_or(|integrations| integrations.iter().any(delivers));
+    if !alerts.open.is_empty() {
+        lines.push("Alerts keep the text that they were sent with. For the current state: postroad status".to_owned());
+    } else if opens_alerts {
+        lines.push("No open alerts.".to_owned());
     } else {
-        "Alerts keep the text that they were sent with. For the current state: postroad status".to_owned()
-    });
+        lines.push("Alerts have no destination, so problems are not listed here. Run: postroad status".to_owned());
+    }
     for message in &alerts.waiting {
         let kind = message.kind.as_str();
         let count = message.count;
@@ -164,6 +169,17 @@ mod tests {
             assert_eq!(text.matches("word").count(), 40, "{text}");
             assert_eq!(text.starts_with("cleared: "), is_clearing, "{text}");
             assert_eq!(text.contains("Start fra"), !is_clearing, "{text}");
+        }
+    }
+
+    #[test]
+    fn an_empty_list_points_to_status_if_the_leader_cannot_open_alerts() {
+        for (integrations, opens_alerts) in [(&[][..], false), (&["heartbeat"], false), (&["webhook"], true)] {
+            let alerts =
+                json!({ "now": 0, "open": [], "waiting": [], "lost": 0, "failures": {}, "integrations": integrations });
+            let text = list(&serde_json::from_value(alerts).unwrap(), Style::default());
+            assert_eq!(text.contains("No open alerts"), opens_alerts, "{text}");
+            assert_eq!(text.contains("postroad status"), !opens_alerts, "{text}");
         }
     }
 }
