@@ -191,7 +191,7 @@ impl Command {
                 let has = if *role {
                     "its database nodes are managed by the cluster".to_owned()
                 } else {
-                    format!("{} nodes", nodes.len())
+                    format::plural(nodes.len() as u64, "node")
                 };
                 let human = format!("{}: {}; {has}", file.display(), success_summary(&config.warnings));
                 Ok(Output::new(json!({ "file": file, "nodes": nodes }), human).warn(config.warnings))

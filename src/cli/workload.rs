@@ -221,7 +221,7 @@ enum Verb {
         which: adopt::Which,
         #[command(flatten)]
         flags: Parsed<flags::Check>,
-        /// List all differences, even if they do not fit on one screen
+        /// Also list the differences that apply to most projects
         #[arg(long, requires = "compose")]
         verbose: bool,
     },

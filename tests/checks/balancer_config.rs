@@ -31,7 +31,7 @@ fn check(text: &str, mode: u32) -> (String, Option<i32>) {
 // DB-40: only `rw`, `[nodes]` and `user` are required.
 #[test]
 fn minimal_configuration_is_valid() {
-    assert_eq!(check(MINIMAL, 0o600), ("proxy.toml: no problems found; 1 nodes\n".to_owned(), Some(0)));
+    assert_eq!(check(MINIMAL, 0o600), ("proxy.toml: no problems found; 1 node\n".to_owned(), Some(0)));
 }
 
 #[test]
@@ -39,7 +39,7 @@ fn check_with_warnings_does_not_report_no_problems() {
     let (output, status) =
         check(&format!("[proxy]\nengine = \"mysql\"\n{}", &MINIMAL[8..]).replace("db-1", "1"), 0o600);
     assert!(output.contains("MySQL does not support PROXY headers"), "{output}");
-    assert!(output.ends_with("proxy.toml: no errors, 1 warning; 1 nodes\n") && status == Some(0), "{output}");
+    assert!(output.ends_with("proxy.toml: no errors, 1 warning; 1 node\n") && status == Some(0), "{output}");
 }
 
 // DB-46: syntax errors, unknown keys and out-of-range values are each reported with line and column.
