@@ -84,8 +84,13 @@ simulate_area() {
 }
 
 test_area_on_real_hosts() {
+    local threads=8
+    # Many data tests keep several databases busy. Eight of them starve Compose and restic on two slow cores.
+    if [ "$area" = data ]; then
+        threads=4
+    fi
     run_area_tests e2e --test-threads "$e2e_threads"
-    run_area_tests release --test-threads 8
+    run_area_tests release --test-threads "$threads"
 }
 
 release_area() {
