@@ -33,14 +33,15 @@ outside() {
     if read -r; then is_abandoned=; fi
 }
 
-# These variables point every client at this host's engine.
+# These variables point every client at this host's engine. Signals are reset to their defaults, because a container can
+# inherit an ignored SIGHUP from a test run under `nohup`, and its shell then cannot trap that signal.
 write_enter() {
     cat >"$directory/enter" <<END
 #!/bin/sh
 for group in ${groups[*]@Q}; do echo \$\$ >"\$group/host/cgroup.procs" || exit; done
 export DOCKER_HOST=unix://${directory@Q}/docker.sock DOCKER_CONFIG=${directory@Q}/client
 export PATH=${directory@Q}/bin:/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin
-exec nsenter --target $1 --cgroup --mount --net env --chdir "\$PWD" "\$@"
+exec nsenter --target $1 --cgroup --mount --net env --default-signal --chdir "\$PWD" "\$@"
 END
     chmod +x "$directory/enter"
 }
