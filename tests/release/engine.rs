@@ -252,7 +252,8 @@ fn container_supports_secrets_limits_exec_and_failure_reports() {
     });
 
     exec("30", "touch /tmp/fail");
-    shows(&env, "workload show web", "stopped with exit status 7");
+    // If the engine is slow to report the exit, the node uses the keeper's report, which has different wording.
+    shows(&env, "workload show web", "status 7");
     shows(&env, "workload logs web", "last words");
     only_container(&env, "web", first);
 
