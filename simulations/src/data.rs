@@ -325,6 +325,10 @@ impl SimData {
     /// If they never did, describes how `image` differs from the closest state.
     pub fn moment_of(&self, image: &Image) -> Result<Instant, String> {
         let truth = self.truth();
+        // The program's last state stays current until it starts again, even if its host lost power after a move.
+        if truth.is_final_state(image) {
+            return Ok(Instant::now());
+        }
         // An owner may send its restored files before the program has started on them.
         if let Some((restored, restore_image)) = &truth.restoring
             && restore_image == image

@@ -323,12 +323,20 @@ impl Truth {
         }
     }
 
+    /// Whether the program is stopped, and these are the files that it left, including its unsynced writes.
+    pub(super) fn is_final_state(&self, image: &Image) -> bool {
+        self.last.as_ref().is_some_and(|(_, left)| left.first() == Some(image))
+    }
+
     pub(super) fn check_kept(&mut self) {
         for (host, kept) in std::mem::take(&mut self.kept) {
             let image = self.image(host);
             let is_restored = self.restoring.as_ref().is_some_and(|(restored, _)| *restored == host);
-            if image == kept {
-                self.kept.insert(host, kept);
+            // After a move, the new owner's first copy may return writes that the old owner lost in a power cut.
+            let has_regained_writes =
+                self.is_final_state(&image) && self.last.as_ref().is_some_and(|(last, _)| *last == host);
+            if image == kept || has_regained_writes {
+                self.kept.insert(host, image);
             } else if !self.discardable.contains(&host) && !is_restored {
                 self.find("data-kept", format!("the data on {host:?} has changed: {}", image.difference(&kept)));
             }
