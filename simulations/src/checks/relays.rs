@@ -287,9 +287,15 @@ impl Check for SessionCheck {
             let running = world.index_of(node).and_then(|index| world.hosts[index].node.as_ref());
             *grace = running.map_or(Duration::ZERO, |running| running.context().clock.grace()).max(*grace);
             if since.elapsed() > DIFFER_MAX + *grace * DIFFER_GRACES {
+                // The node's ping timeout grows with the last round trip, which can explain why it has not noticed.
+                let session = world.index_of(node).and_then(|index| session_of(&world.hosts[index], relay));
+                let round_trip = session.and_then(|session| session.round_trip_us).map(Duration::from_micros);
                 findings.add(
                     SESSIONS,
-                    format!("{relay} lost the registration of {link}, though the session of {node} is established"),
+                    format!(
+                        "{relay} lost the registration of {link}, though the session of {node} is established \
+                         (last round trip: {round_trip:?}, grace: {grace:?})"
+                    ),
                 );
             }
         }
