@@ -253,7 +253,8 @@ fn container_supports_secrets_limits_exec_and_failure_reports() {
 
     exec("30", "touch /tmp/fail");
     // If the engine is slow to report the exit, the node uses the keeper's report, which has different wording.
-    shows(&env, "workload show web", "status 7");
+    let reports = ["its container stopped with exit status 7", "its program exited with status 7"];
+    env.hosts.until(0, "workload show web", |shown| reports.iter().any(|report| shown.to_string().contains(report)));
     shows(&env, "workload logs web", "last words");
     only_container(&env, "web", first);
 
