@@ -28,7 +28,10 @@ use postroad_transport::{
     tls::Protocol,
 };
 
-use self::{ping_timeout::PingTimeout, registrations::Registrations};
+use self::{
+    ping_timeout::{LastReply, PingTimeout},
+    registrations::Registrations,
+};
 use crate::{
     addresses,
     context::NodeContext,
@@ -67,8 +70,10 @@ pub(crate) struct SessionHandler {
 
 impl SessionHandler {
     pub(crate) fn new(context: Arc<RelaysContext>, relay: NodeId) -> Self {
-        let pings = Pings::new(context.node.now(), Duration::ZERO);
-        let ping_timeout = PingTimeout::new(pings.timeout());
+        let now = context.node.now();
+        let pings = Pings::new(now, Duration::ZERO);
+        let ping_timeout =
+            PingTimeout::new(LastReply { at: now, round_trip: Duration::ZERO, timeout: pings.timeout() });
         Self { context, relay, open: Vec::new(), registrations: Registrations::default(), pings, ping_timeout }
     }
 
@@ -217,7 +222,7 @@ impl SessionHandler {
         if self.relay == node.me {
             node.clock.patience.note_own_round_trip(round_trip);
         }
-        self.ping_timeout.set(self.pings.timeout());
+        self.ping_timeout.set(LastReply { at: node.now(), round_trip, timeout: self.pings.timeout() });
         self.pings.take_change(node.clock.grace())
     }
 
@@ -231,7 +236,7 @@ impl SessionHandler {
         let distance = connection.quinn().rtt();
         let began = self.context.node.now();
         self.pings.begin(began, distance);
-        self.ping_timeout.set(self.pings.timeout());
+        self.ping_timeout.set(LastReply { at: began, round_trip: distance, timeout: self.pings.timeout() });
         let session =
             RelaySession { connection, address, round_trip_us: None, distance, leases: Arc::default(), began };
         self.context.session_up(self.relay, session);

@@ -55,10 +55,10 @@ pub const PROBE_GRACE_FACTOR: u32 = 16;
 #[doc(hidden)]
 pub const PROBE_GRACE_MAX: Duration = Duration::from_secs(2);
 
-/// How much longer than a slow relay's last round trip a ping may take. Unanswered pings are repeated every second, so
-/// replies keep arriving while a queue grows. A longer gap means that the path has failed, and that the relay has
-/// probably dropped the session.
-pub(crate) const PING_SLOWDOWN_MAX: Duration = Duration::from_secs(6);
+/// How long a slow relay may send no reply at all while one is overdue. Pings overlap, so replies keep arriving while a
+/// queue grows or a lost packet is retransmitted. After a longer gap, the relay has probably dropped the session.
+#[doc(hidden)]
+pub const PING_REPLY_GAP_MAX: Duration = Duration::from_secs(6);
 
 /// Grace period at which a node is considered overloaded, and postpones work that no flow is waiting for.
 pub const OVERLOADED_GRACE: Duration = Duration::from_millis(400);

@@ -141,6 +141,31 @@ fn relay_drops_dead_host_but_keeps_briefly_frozen_one() {
     });
 }
 
+// The path from one relay slows down until replies take 7 s, and then loses a reply. The session survives that. When
+// the path fails, the node must not keep the session much longer than the relay does.
+#[test]
+fn slow_session_survives_but_ends_soon_after_its_path_fails() {
+    run(|| async {
+        let fleet = Fleet::new(35, PathCondition::default(), 1).await;
+        let db = fleet.db;
+        let fra = fleet.relays[1];
+        let generation = fleet.session(db, fra).generation;
+        let [from, to] = [fra, db].map(|index| fleet.world.hosts[index].host);
+        for step in 1..=70 {
+            let delay = (ms(250) * step).min(seconds(7));
+            fleet.world.fabric.set(from, to, PathCondition { delay, cut: step == 45, ..PathCondition::default() });
+            tokio::time::sleep(seconds(1)).await;
+        }
+        let session = fleet.session(db, fra);
+        assert!(session.is_up() && session.generation == generation, "{:?}", session.last_error);
+        assert!(session.round_trip_us >= Some(7_000_000), "{:?}", session.round_trip_us);
+
+        fleet.cut_both(db, fra, true);
+        // Replies that were already on their way may arrive for another 7 s.
+        until("the node closes the session", seconds(7 + 8), || !fleet.session_is_up(db, fra)).await;
+    });
+}
+
 // A node announces a graceful stop, and its flows are reset immediately. Relays keep its registrations for 15 s and
 // respond that it is restarting. A connection that arrives in the meantime is held until the node is back.
 // RP-34, together with `relay_waits_for_a_restarting_node`.

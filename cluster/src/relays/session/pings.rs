@@ -8,8 +8,8 @@ use super::pace;
 use crate::{
     id::NodeId,
     limits::{
-        CALL_TIMEOUT, GRACE_FACTOR, GRACE_MAX, LATENESS_MIN, OVERLOADED_GRACE, PING_SLOWDOWN_MAX, PROBE_GRACE_FACTOR,
-        PROBE_GRACE_MAX, SESSION_PING_INTERVAL,
+        CALL_TIMEOUT, GRACE_FACTOR, GRACE_MAX, LATENESS_MIN, OVERLOADED_GRACE, PROBE_GRACE_FACTOR, PROBE_GRACE_MAX,
+        SESSION_PING_INTERVAL,
     },
     relays::{lateness::BaseRoundTrip, round_trip::RoundTripWatch},
 };
@@ -91,8 +91,7 @@ impl Pings {
         if self.last_delay >= LATENESS_MIN && !crate::mutation::ignores_lateness() {
             shortest += (self.last_delay * PROBE_GRACE_FACTOR).min(PROBE_GRACE_MAX);
         }
-        let extended = (self.last_round_trip * GRACE_FACTOR).min(self.last_round_trip + PING_SLOWDOWN_MAX);
-        extended.clamp(shortest, GRACE_MAX)
+        (self.last_round_trip * GRACE_FACTOR).clamp(shortest, GRACE_MAX)
     }
 
     /// Records a reply and returns how late it is. Replies that arrive together after an outage count as one.
@@ -120,16 +119,9 @@ mod tests {
         let mut pings = Pings::new(now, Duration::ZERO);
         pings.begin(now, Duration::from_millis(100));
         // Each row has a round-trip time and the resulting timeout, in milliseconds.
-        for (round_trip, timeout) in [
-            (100, 3_000),
-            (124, 3_000),
-            (150, 3_800),
-            (600, 5_000),
-            (2_000, 8_000),
-            (5_000, 11_000),
-            (15_000, 20_000),
-            (100, 3_000),
-        ] {
+        for (round_trip, timeout) in
+            [(100, 3_000), (124, 3_000), (150, 3_800), (600, 5_000), (2_000, 8_000), (100, 3_000)]
+        {
             pings.answered(now, Duration::from_millis(round_trip));
             assert_eq!(pings.timeout(), Duration::from_millis(timeout), "after {round_trip} ms");
         }
