@@ -65,15 +65,16 @@ use serde::{Deserialize, Deserializer, Serialize};
 use self::tracer::Tracer;
 
 /// The recorded shapes of each format level. Level 1 predates this test, and has frozen types in `compat/v1/` instead.
-const LEVELS: [(Level, &str); 4] = [
+const LEVELS: [(Level, &str); 5] = [
     (Level(2), include_str!("../shapes/2.txt")),
     (Level(3), include_str!("../shapes/3.txt")),
     (Level(4), include_str!("../shapes/4.txt")),
     (Level(5), include_str!("../shapes/5.txt")),
+    (Level(6), include_str!("../shapes/6.txt")),
 ];
 
 /// The highest level that has been released.
-const RELEASED: Level = Level(4);
+const RELEASED: Level = Level(5);
 
 macro_rules! trace {
     ($tracer:ident: $($message:ty),+ $(,)?) => { $($tracer.trace::<$message>();)+ };

@@ -36,8 +36,8 @@ use crate::{
     workload::{api, change, moved, record, spec},
 };
 
-const OLD: &str = "0.5.0";
-const NEW: &str = "0.6.0";
+const OLD: &str = "0.6.0";
+const NEW: &str = "0.7.0";
 
 /// Control nodes, relays, and then `web` and `db`, which run workloads.
 struct Updated {
