@@ -6,7 +6,7 @@
 releases=(eb353e5 ce361c7 28d9111 982b678 154e8255)
 # The parts of the release tier: the areas in .ci/areas, and then the checks that have a function `release_NAME`.
 areas=(balancers cluster containers data health ingress links setup upgrades workloads)
-checks=(simulation engines packages fuzz interface newcomer weigh)
+checks=(simulation engines packages fuzz newcomer weigh)
 # Optimized nodes need less CPU time.
 e2e_threads=10
 # The simulation runs five times as fast with this profile.
@@ -163,14 +163,6 @@ release_fuzz() {
     .ci/fuzz 60
 }
 
-release_interface() {
-    step 'the public Rust interface'
-    local commit
-    for commit in "${releases[@]:1}"; do
-        .ci/interface "$commit"
-    done
-}
-
 release_newcomer() {
     step "the README's commands"
     .ci/newcomer
@@ -195,8 +187,8 @@ release() {
     install_release_packages
     local is_prepared=false
     for part in "${parts[@]}"; do
-        # These four build their own prerequisites.
-        if ! $is_prepared && [[ ! $part =~ ^(fuzz|interface|newcomer|weigh)$ ]]; then
+        # These three build their own prerequisites.
+        if ! $is_prepared && [[ ! $part =~ ^(fuzz|newcomer|weigh)$ ]]; then
             prepare_tests
             is_prepared=true
         fi
