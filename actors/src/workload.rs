@@ -411,6 +411,7 @@ impl Component for Workloads {
 
     fn report(&self, report: &mut FleetReport) {
         report.workloads.is_host = self.replicas.is_host();
+        report.workloads.is_root = Some(self.replicas.is_root());
         report.workloads.replicas = self.reports();
         report.workloads.votes = self.votes().collect_map();
         report.workloads.usage = self.replicas.usage();

@@ -50,7 +50,7 @@ use super::{Context, explain::explain_workload, options::Parsed};
 
 /// Run programs and containers that fail over to another node if their node fails
 #[derive(Debug, Args)]
-#[command(after_help = "Example: postroad workload add api --run \"/srv/api --port 8080\" --on any\n\n\
+#[command(after_help = "Example: postroad workload add api --run \"/srv/api --port 8080\" --user www-data\n\n\
                         A node only runs workloads if its postroad.toml has run = \"on\" under [workload]. A \
                         replica is one running instance of a workload. The relays vote on which node runs a \
                         single-replica workload, so its failover works even while all control nodes are down.")]

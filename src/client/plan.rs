@@ -95,7 +95,7 @@ pub fn plan(wanted: Wanted<'_>, present: &Present) -> Result<Vec<Step>, Failure>
             let mut draft = draft.clone();
             let before = present.workload(&draft.name);
             if let Some(before) = before {
-                draft.inherit(&before.spec);
+                draft.inherit(before);
                 if draft.spec == before.spec && draft.definition_base64.is_none() {
                     return Ok(Vec::new());
                 }

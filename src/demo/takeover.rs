@@ -131,7 +131,9 @@ pub(super) async fn show(fleet: &mut Fleet, progress: &ProgressOutput) -> Result
     let from = format!("{CONSUMER}=127.0.0.1:{ingress}");
     let add = ["workload", "add", SERVICE, "--run", &run, "--port", &port, "--from", &from, "--prove-after", "1"];
     let on: Vec<&str> = NODES.iter().flat_map(|node| ["--on", node]).collect();
-    let added = status(&fleet.step(FIRST, &[&add[..], &on[..]].concat(), None)?.run().await?)?;
+    // The binary may be in a directory that no other user can read.
+    let user: &[&str] = if rustix::process::geteuid().is_root() { &["--user", "root"] } else { &[] };
+    let added = status(&fleet.step(FIRST, &[&add[..], &on[..], user].concat(), None)?.run().await?)?;
     if added.state != WorkloadState::Running {
         let why = added.reason.unwrap_or_default();
         story::warning(progress, &format!("no workload is shown: {why}"));

@@ -68,6 +68,7 @@ pub mod runner;
 mod script;
 pub mod secret_files;
 mod signals;
+mod task_limit;
 mod tcp_table;
 mod thawer;
 

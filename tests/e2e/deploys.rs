@@ -7,6 +7,7 @@ use postroad_test_support::{
     console::request,
     deploys::{Case, Version},
     hosts::{CommandOutput, Hosts},
+    own_user,
     ports::free_port,
     programs,
     wait::eventually,
@@ -146,8 +147,9 @@ fn repeated_deploy_is_only_done_if_the_workload_runs() {
     fs::write(
         &file,
         format!(
-            "[workload]\nname = \"job\"\nrun = \"{}\"\non = \"ams-1\"\nprove_after_seconds = 1\n",
-            program.display()
+            "[workload]\nname = \"job\"\nrun = \"{}\"\non = \"ams-1\"\nprove_after_seconds = 1\n{}",
+            program.display(),
+            own_user::key()
         ),
     )
     .unwrap();

@@ -9,6 +9,7 @@ use std::{
 
 use postroad_test_support::{
     hosts::{CommandOutput, Hosts},
+    own_user,
     ports::free_ports,
     workloads::{cluster, join_relays},
 };
@@ -257,7 +258,7 @@ fn apply_runs_only_reviewed_plan_and_removes_only_on_request() {
 }
 
 fn write_workload(hosts: &Hosts, name: &str, run: &str) {
-    let text = format!("[workload]\nname = \"{name}\"\nrun = \"{run}\"\non = \"fra-1, par-1\"\n");
+    let text = format!("[workload]\nname = \"{name}\"\nrun = \"{run}\"\non = \"fra-1, par-1\"\n{}", own_user::key());
     write(hosts, &format!("f/workloads/{name}.toml"), text);
 }
 
@@ -276,7 +277,8 @@ fn new_workloads_start_concurrently_and_nothing_starts_after_failure() {
     // Without a port, the workload would briefly count as running on each retry.
     let missing = "/nowhere".repeat(30);
     let port = free_ports(1)[0];
-    let text = format!("[workload]\nname = \"e\"\nrun = \"{missing}\"\nport = {port}\non = \"fra-1, par-1\"\n");
+    let user = own_user::key();
+    let text = format!("[workload]\nname = \"e\"\nrun = \"{missing}\"\nport = {port}\non = \"fra-1, par-1\"\n{user}");
     write(&hosts, "f/workloads/e.toml", text);
     cli(&hosts, "health server add other --address 127.0.0.1:CLOSED").done();
     let files = hosts.path("f").display().to_string();

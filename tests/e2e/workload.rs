@@ -1,6 +1,8 @@
 //! Runs workloads as an operator would. A real program moves when its node is killed, and never runs twice at the same
 //! time.
 
+mod users;
+
 use std::{
     collections::BTreeSet,
     fs,
@@ -14,6 +16,7 @@ use std::{
 use postroad_test_support::{
     advised,
     hosts::{CommandOutput, Hosts, WAIT_TIMEOUT},
+    own_user,
     ports::free_port,
     programs,
     wait::eventually,
@@ -257,10 +260,11 @@ fn several_replicas_share_the_work() {
     join_relays(&mut hosts);
     let program = hosts.path("api").display().to_string();
     let file = hosts.path("api.toml");
+    let user = own_user::key();
     let described = |replicas: u32| {
         format!(
             "[workload]\nname = \"api\"\nrun = \"{program}\"\non = \"fra-1, par-1, ams-1\"\nreplicas = {replicas}\n\
-             port = 8080\nprove_after_seconds = 1\n[environment]\nPORT = \"8080\"\n[from]\nams-1 = \"127.0.0.1:9000\"\n"
+             {user}port = 8080\nprove_after_seconds = 1\n[environment]\nPORT = \"8080\"\n[from]\nams-1 = \"127.0.0.1:9000\"\n"
         )
     };
     let apply = format!("workload apply {} --yes", file.display());

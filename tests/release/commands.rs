@@ -70,7 +70,8 @@ fn current_cli_works_against_older_nodes() {
 
 #[test]
 fn older_cli_works_against_current_nodes() {
-    for (commit, earlier) in releases() {
+    // The second release has workloads but no `--user`, which current nodes require of a process that runs as root.
+    for (commit, earlier) in releases().into_iter().filter(|(_, earlier)| earlier.release != 2) {
         println!("commands of {commit}");
         let mut tour = Tour::new(Program::own(), earlier.clone());
         tour.take_all("build");

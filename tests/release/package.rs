@@ -203,7 +203,7 @@ fn static_binary_resolves_names_and_runs_replicas_without_shared_libraries() {
 
     // The root file system has only this binary, and this command runs until it is stopped.
     let replica = "/bin/postroad --node /var/lib/postroad/api.sock tail --follow node/control";
-    host.run(&format!("{postroad} workload add api --run '{replica}' --on ams-1 --mode available"));
+    host.run(&format!("{postroad} workload add api --run '{replica}' --user root --on ams-1 --mode available"));
     host.until(&format!("{postroad} --json workload show api | grep '\"state\":\"running\"'"));
 }
 

@@ -17,7 +17,7 @@ use serde_json::Value;
 
 use super::{
     networks::{Namespaces, Networks},
-    paths,
+    own_user, paths,
     ports::free_ports,
     process::worker_of,
     skip::skip,
@@ -125,8 +125,18 @@ impl Hosts {
         self.ips.get(host).copied().unwrap_or(usual.into())
     }
 
-    /// Builds a `postroad` command for a host, without inheriting this machine's environment.
+    /// Builds a `postroad` command for a host, without inheriting this machine's environment. A process workload that
+    /// it adds runs as the test's own user.
     pub fn command(&self, host: usize, arguments: &[&str]) -> Command {
+        if self.programs[host].as_os_str() == paths::program() {
+            self.exact_command(host, &own_user::added_to(arguments))
+        } else {
+            self.exact_command(host, arguments)
+        }
+    }
+
+    /// Like [`Self::command`], with only these arguments.
+    pub fn exact_command(&self, host: usize, arguments: &[&str]) -> Command {
         let program = self.programs[host].to_str().unwrap();
         let mut command = match self.launchers.get(host) {
             Some(launcher) => {

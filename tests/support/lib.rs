@@ -45,6 +45,7 @@ pub mod mysql_node;
 pub mod namespace;
 pub mod narrow;
 pub mod networks;
+pub mod own_user;
 pub mod paths;
 pub mod patroni;
 pub mod ports;

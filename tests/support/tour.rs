@@ -25,7 +25,7 @@ use self::{
 };
 use super::{
     mysql_node::{CUSTOM, MysqlNode},
-    paths,
+    own_user, paths,
     ports::free_address,
 };
 
@@ -183,7 +183,8 @@ impl Tour {
              lender.connect(\"{dir}/ports.sock\"); socket.recv_fds(lender, 1, 2); signal.pause()' &\n\
              echo started; while [ -d {dir} ]; do sleep 1; done\n",
         );
-        write("workload.toml", "[workload]\nname = 'file-1'\nrun = '/bin/sh {dir}/copy.sh'\non = 'par-1'\n");
+        let workload = "[workload]\nname = 'file-1'\nrun = '/bin/sh {dir}/copy.sh'\non = 'par-1'\n";
+        write("workload.toml", &[workload, if self.needs_user() { own_user::key() } else { "" }].concat());
         let fingerprint = data_encoding::HEXLOWER.encode(&postroad_trust::sha256(&[certified_key.cert.der()]));
         let table = format!(
             "balancers = ['web-1']\n[relays.moq-1]\naddress = '{{media-relay}}'\nfingerprint = '{fingerprint}'\n\
@@ -360,8 +361,14 @@ impl Tour {
         command
     }
 
+    /// Whether the nodes reject a process workload that would run as root without naming that user.
+    fn needs_user(&self) -> bool {
+        self.node_program.release == THIS_RELEASE
+    }
+
     fn command(&self, program: &Program, node: &str, words: &[&str]) -> Command {
-        let mut command = program.command(words);
+        let words = if self.needs_user() { own_user::added_to(words) } else { words.to_vec() };
+        let mut command = program.command(&words);
         command.env("HOME", self.directory.path()).arg("--data").arg(self.path(node));
         if NODES.contains(&node) {
             command.env("POSTROAD_CONFIG", self.path(&format!("{node}.toml")));

@@ -45,6 +45,11 @@ pub trait ReplicaRunner: Send + Sync + fmt::Debug + 'static {
     /// Whether this host runs workloads. A host that no longer does may still have replicas, which must be stopped.
     fn is_host(&self) -> bool;
 
+    /// Whether a process without a user runs as root.
+    fn is_root(&self) -> bool {
+        false
+    }
+
     /// Starts a replica under a keeper. On failure, the handle reports a stopped replica with the reason.
     fn start(&self, replica: ReplicaStart) -> Arc<dyn ReplicaHandle>;
 

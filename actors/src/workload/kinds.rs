@@ -29,6 +29,10 @@ impl ReplicaRunner for KindRunner {
         self.processes.is_host()
     }
 
+    fn is_root(&self) -> bool {
+        self.processes.is_root()
+    }
+
     fn start(&self, replica: ReplicaStart) -> Arc<dyn ReplicaHandle> {
         if replica.program.workload_kind().needs_engine() {
             self.containers.start(replica)

@@ -194,6 +194,10 @@ impl Replicas {
         self.runner.as_ref().is_some_and(|runner| runner.is_host())
     }
 
+    pub(super) fn is_root(&self) -> bool {
+        self.runner.as_ref().is_some_and(|runner| runner.is_root())
+    }
+
     /// Why this host could not start a process. For containers, the preparer reports this.
     pub(super) async fn find_obstacle(&self, program: ProgramSpec) -> Option<String> {
         if program.workload_kind().needs_engine() {

@@ -141,6 +141,7 @@ impl View<'_> {
             original: self.original(name, record),
             addresses: self.addresses(record),
             loopback: record.spec.program.kind().map(|_| !record.avoids_loopback(&record.spec.program)),
+            is_root_by_default: self.is_root_by_default(record),
             data: None,
             has_data: record.has_data(),
             backup: self.backup(name, record),
@@ -256,6 +257,13 @@ impl View<'_> {
             || record.placements.contains_key(&node)
             || record.unconfirmed() == Some(node);
         (record.is_wanted() && is_unleased && is_unreachable).then(|| self.input.name(node))
+    }
+
+    fn is_root_by_default(&self, record: &WorkloadRecord) -> bool {
+        let spec = &record.spec;
+        let mut hosts = self.input.reports.iter().filter(|(node, _)| spec.on.is_empty() || spec.on.contains(node));
+        spec.program.inherits_user()
+            && hosts.any(|(_, report)| report.workloads.is_host && report.workloads.is_root == Some(true))
     }
 
     /// Each address with the nodes that serve it. URLs come first, because users look for them.

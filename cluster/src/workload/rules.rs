@@ -120,6 +120,10 @@ fn pin(
     spec: &mut WorkloadSpec,
     cluster: &dyn ClusterInfo,
 ) -> Result<(), Refusal> {
+    spec.program.has_default_task_limit = match records.workloads.get(name) {
+        Some(known) => known.spec.program.has_default_task_limit,
+        None => spec.program.containers.is_none() && cluster.check_level(Level(6)).is_ok(),
+    };
     records.secrets.pin(&mut spec.program.secrets)?;
     links::rules::pin(records, name, spec, cluster)?;
     container::check_definition(records, name, &spec.program)

@@ -181,6 +181,10 @@ pub struct ProgramSpec {
     #[doc(hidden)]
     #[serde(default, with = "Since::<4>")]
     pub loopback: Option<bool>,
+    /// Whether a process without its own task limit gets its host's default limit. The cluster sets this when the
+    /// workload is added, so older workloads stay unlimited.
+    #[serde(default, with = "Since::<6>")]
+    pub has_default_task_limit: bool,
 }
 
 impl ProgramSpec {
@@ -198,6 +202,22 @@ impl ProgramSpec {
     #[must_use]
     pub fn is_main_service(&self, service: &str) -> bool {
         service.is_empty() || self.containers.as_ref().is_some_and(|containers| containers.service == service)
+    }
+
+    /// Whether it is a process that runs as the same user as its node.
+    #[must_use]
+    pub const fn inherits_user(&self) -> bool {
+        self.containers.is_none() && self.settings.user.is_none()
+    }
+
+    /// The limits of a replica. `default_tasks` returns the default task limit of its host.
+    #[must_use]
+    pub fn limits_with(&self, default_tasks: impl FnOnce() -> Option<u32>) -> Limits {
+        let mut limits = self.limits;
+        if limits.tasks.is_none() && self.has_default_task_limit {
+            limits.tasks = default_tasks();
+        }
+        limits
     }
 
     /// The container kind, or `None` for a process.
@@ -220,7 +240,8 @@ impl ProgramSpec {
     /// Whether both programs are equivalent. Changing between equivalent programs does not restart any replica.
     #[must_use]
     pub fn runs_like(&self, other: &Self) -> bool {
-        let Self { command, environment, limits, settings, secrets, containers, loopback } = self;
+        let Self { command, environment, limits, settings, secrets, containers, loopback, has_default_task_limit: _ } =
+            self;
         let has_same_containers = match (containers, &other.containers) {
             (Some(own), Some(other)) => own.runs_like(other),
             (own, other) => own == other,

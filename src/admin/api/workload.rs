@@ -42,6 +42,7 @@ mod data;
 mod immovable;
 mod rehearsal;
 mod restore;
+mod root_user;
 mod timeline;
 
 pub(super) const ROUTES: &[Route] = &[
@@ -201,6 +202,7 @@ impl ApiState {
         let name: Name = wanted.name.parse().map_err(|error| Failure::usage(format!("{error}")))?;
         let (state, _) = self.state().await?;
         let spec = to_stored_spec(&state, wanted.spec)?;
+        self.check_user(&state, &name, &spec).await?;
         self.upsert_workload(call, &name, spec, None, wanted.definition_base64.as_deref(), wanted.original).await
     }
 
@@ -209,6 +211,7 @@ impl ApiState {
         let (state, _) = self.state().await?;
         let (name, record) = find(&state, &call.parameter)?;
         let spec = to_stored_spec(&state, wanted.spec)?;
+        self.check_user(&state, name, &spec).await?;
         if let Some(text) = &wanted.definition_base64
             && comparison::is_from_release_0_3(definition(text)?.expose())
         {

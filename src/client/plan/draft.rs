@@ -100,7 +100,7 @@ impl Draft {
         if spec.containers.is_none() && !flags.has("run") {
             return Err(Failure::usage(format!("{name} has no program to run")).hint(format!(
                 "Use --image or --compose for containers, or specify a program: postroad workload add {name} --run \
-                 \"/srv/{name} --port 8080\""
+                 \"/srv/{name} --port 8080\" --user www-data"
             )));
         }
         flags.check(name, &spec)?;
@@ -145,9 +145,18 @@ impl Draft {
         }
     }
 
-    /// Keeps the values that the cluster chose for the workload: secret versions and link ports. A file does not
-    /// specify them, and applying it must not change them silently.
-    pub(super) fn inherit(&mut self, present: &WorkloadSpec) {
+    /// Keeps the values that a file does not specify, and that applying it must not change silently: secret versions,
+    /// link ports and the user of a process.
+    pub(super) fn inherit(&mut self, workload: &Workload) {
+        let present = &workload.spec;
+        // `export` writes root as the user of a process that has none.
+        let is_same_user = match self.spec.process.user.as_deref() {
+            None => self.spec.containers.is_none(),
+            Some(user) => user == "root" && workload.status.as_ref().is_some_and(|status| status.is_root_by_default),
+        };
+        if is_same_user {
+            self.spec.process.user.clone_from(&present.process.user);
+        }
         for used in &mut self.spec.secrets {
             let known = present.secrets.iter().find(|known| known.name == used.name && known.target == used.target);
             used.version = known.and_then(|known| known.version);

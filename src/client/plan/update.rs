@@ -130,7 +130,7 @@ impl Update {
     pub fn add_gaps(&mut self, client: &Client, draft: &Draft, before: &Workload) -> Result<(), Failure> {
         let Some(status) = before.status.as_ref().filter(|status| status.is_wanted()) else { return Ok(()) };
         let mut draft = draft.clone();
-        draft.inherit(&before.spec);
+        draft.inherit(before);
         let new = &draft.spec;
         if draft.definition_base64.is_some() || before.spec.template().needs_rollout_to(&new.template()) {
             let mut has_free_node = false;

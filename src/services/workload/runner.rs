@@ -111,6 +111,7 @@ impl SystemReplicaRunner {
 }
 
 fn spec(start: ReplicaStart, allowed_users: Option<Vec<String>>) -> ReplicaSpec {
+    let limits = start.program.limits_with(|| super::task_limit::host_default(Path::new("/")));
     let mut command = start.program.command.into_iter();
     let mut environment = start.program.environment;
     environment.entry("PATH".to_owned()).or_insert_with(|| DEFAULT_PATH.to_owned());
@@ -120,7 +121,7 @@ fn spec(start: ReplicaStart, allowed_users: Option<Vec<String>>) -> ReplicaSpec 
         arguments: command.collect(),
         environment,
         deadline: start.deadline,
-        limits: start.program.limits,
+        limits,
         containments: ContainmentKind::ALL.to_vec(),
         setup: ProcessSetup { settings: start.program.settings, secrets: start.secrets, allowed_users, epoch: None },
     }
@@ -128,10 +129,11 @@ fn spec(start: ReplicaStart, allowed_users: Option<Vec<String>>) -> ReplicaSpec 
 
 /// Describes any guarantee that this host cannot provide for a replica.
 fn gap(replica: &RunningReplica) -> Option<String> {
-    if replica.has_unenforced_limits() {
-        return Some("some of its limits are not enforced: this host has no cgroup controllers for them".to_owned());
+    if replica.containment() != ContainmentKind::Cgroup {
+        return Some(replica.containment().gap().to_owned());
     }
-    (replica.containment() != ContainmentKind::Cgroup).then(|| replica.containment().gap().to_owned())
+    let unenforced = "some of its limits are not enforced: this host has no cgroup controllers for them";
+    replica.has_unenforced_limits().then(|| unenforced.to_owned())
 }
 
 impl SystemReplica {
@@ -262,6 +264,10 @@ impl ReplicaHandle for SystemReplica {
 impl ReplicaRunner for SystemReplicaRunner {
     fn is_host(&self) -> bool {
         self.is_host
+    }
+
+    fn is_root(&self) -> bool {
+        nix::unistd::geteuid().is_root()
     }
 
     fn start(&self, start: ReplicaStart) -> Arc<dyn ReplicaHandle> {

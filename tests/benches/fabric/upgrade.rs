@@ -188,7 +188,8 @@ async fn add_workload(fleet: &Fleet) -> Result<PathBuf, String> {
     fs::set_permissions(&program, Permissions::from_mode(0o755)).map_err(text)?;
     let line = format!("workload add api --mode strict --on fra --on ams --port {port} --run");
     let program = program.display().to_string();
-    let added = ask(fleet, FIRST, &line.split(' ').chain([program.as_str()]).collect::<Vec<_>>()).await?;
+    let words: Vec<&str> = line.split(' ').chain([program.as_str()]).collect();
+    let added = ask(fleet, FIRST, &postroad_test_support::own_user::added_to(&words)).await?;
     if starts.exists() { Ok(starts) } else { Err(format!("the workload is not running: {added}")) }
 }
 

@@ -33,8 +33,13 @@ fn replicas_have_delegated_cgroups_outlive_node_and_stop_before_other_services()
     for user in ["root", "postroad"] {
         host.write("/srv/started", 0o666, "");
         host.follow(&format!("postroad service install --user {user}"), "To start it");
-        let start = if user == "root" { "add api --run /srv/api --on ams-1 --mode available" } else { "start api" };
         host.until("postroad workload list");
+        let start = if user == "root" {
+            "add api --run /srv/api --user root --on ams-1 --mode available"
+        } else {
+            host.run("postroad workload set api --user=");
+            "start api"
+        };
         host.run(&format!("postroad workload {start}"));
         let started = host.until("grep . /srv/started");
         let [_, open_files, runs_as, group] = started.split(' ').collect::<Vec<_>>()[..] else { panic!("{started}") };
@@ -112,7 +117,7 @@ fn node_starts_replicas_after_repeated_failed_starts() {
     host.run("systemctl daemon-reload; systemctl start --no-block postroad");
     host.until("postroad workload list");
     host.run("systemctl is-active postroad-keeper.socket");
-    host.run("postroad workload add api --run /srv/api --on ams-1 --mode available");
+    host.run("postroad workload add api --run /srv/api --user root --on ams-1 --mode available");
     host.until(RUNS);
 
     // The node reports a socket that was stopped for any other reason, and its hint fixes the problem.

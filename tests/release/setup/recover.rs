@@ -358,7 +358,7 @@ fn the_replacement_for_a_drained_host_returns_to_service() {
     datacenter.run(LAPTOP, &format!("{SETUP} {UNATTENDED}"));
     datacenter.run(
         LAPTOP,
-        "postroad workload add idle --run '/bin/sleep 9999' --on fra-1 --prove-after 0 --yes
+        "postroad workload add idle --run '/bin/sleep 9999' --user root --on fra-1 --prove-after 0 --yes
         postroad workload stop idle; postroad node drain fra-1; postroad relay drain fra-1",
     );
 

@@ -151,6 +151,9 @@ pub struct WorkloadStatus {
     /// releases.
     #[serde(default)]
     pub loopback: Option<bool>,
+    /// Whether it is a process without a user, and a node that may run it is root.
+    #[serde(default, skip_serializing_if = "core::ops::Not::not")]
+    pub is_root_by_default: bool,
     /// Whether the workload has a volume or directory with data. If so, it can only run where that data is.
     #[serde(default)]
     pub has_data: bool,

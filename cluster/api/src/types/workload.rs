@@ -128,7 +128,16 @@ impl WorkloadSpec {
             self.clone();
         let Program { command, environment, limits } = program;
         let loopback = self.loopback;
-        let program = ProgramSpec { command, environment, limits, settings: process, secrets, containers, loopback };
+        let program = ProgramSpec {
+            command,
+            environment,
+            limits,
+            settings: process,
+            secrets,
+            containers,
+            loopback,
+            ..ProgramSpec::default()
+        };
         Template { program, port, health, check, restart, stop_timeout_seconds }
     }
 
@@ -136,7 +145,8 @@ impl WorkloadSpec {
     #[must_use]
     pub fn with(self, template: Template) -> Self {
         let Template { program, port, health, check, restart, stop_timeout_seconds } = template;
-        let ProgramSpec { command, environment, limits, settings: process, secrets, containers, loopback } = program;
+        let ProgramSpec { command, environment, limits, settings: process, secrets, containers, loopback, .. } =
+            program;
         let program = Program { command, environment, limits };
         Self {
             program,

@@ -117,6 +117,9 @@ pub struct WorkloadReport {
     #[doc(hidden)]
     #[serde(default, with = "Since::<5>")]
     pub crash_loops: BTreeMap<Name, u32>,
+    /// Whether the node runs as root, and with it every process workload that has no user. `None` if it is unknown.
+    #[serde(default, with = "Since::<6>")]
+    pub is_root: Option<bool>,
 }
 
 /// Why a node accepts no connections for a workload.

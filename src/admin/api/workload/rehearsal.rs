@@ -21,6 +21,7 @@ impl ApiState {
         let (state, warnings) = self.state().await?;
         let (name, _) = find(&state, &call.parameter)?;
         let spec = Box::new(to_stored_spec(&state, wanted.spec)?);
+        self.check_user(&state, name, &spec).await?;
         let changed = Some(Version(wanted.changed));
         let put = match &wanted.definition_base64 {
             None => WorkloadAction::Put { name: name.clone(), spec, changed },

@@ -57,7 +57,7 @@ pub fn workloads(page: &WorkloadPage) -> Grid {
                 .style(CellStyle::Warn),
         )
     });
-    let add = cell("postroad workload add NAME --run COMMAND --on any").form(&Form::Code);
+    let add = cell("postroad workload add NAME --run COMMAND --user USER").form(&Form::Code);
     Grid::new("Workloads")
         .about("programs that fail over when their node goes down")
         .class("traffic")

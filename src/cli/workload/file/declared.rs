@@ -57,6 +57,9 @@ pub(in crate::cli) fn portable_arguments(workload: &Workload) -> Vec<Argument> {
     if images::uses_loopback_by_default(workload) {
         spec.loopback = Some(true);
     }
+    if workload.status.as_ref().is_some_and(|status| status.is_root_by_default) {
+        spec.process.user = Some("root".to_owned());
+    }
     export(&spec)
 }
 
@@ -212,7 +215,10 @@ pub(in crate::cli) fn arguments(
         new.mounts.clone_from(&old.mounts);
     }
     draft.settle_failover(&flags, Some(before));
+    // An export writes the user into a file that only inherits it.
+    let user = draft.spec.process.user.clone();
     inherit(&mut draft, Some(before))?;
+    draft.spec.process.user = user;
     let mut arguments = export(&draft.spec);
     arguments.extend(flags.values("url").into_iter().filter(|_| !has_urls).map(|url| Argument::new("url", url)));
     arguments.extend(flags.image().map(|image| Argument::new("image", image)));

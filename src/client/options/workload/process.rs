@@ -34,7 +34,8 @@ pub(super) const OPTIONS: &[Entry] = &[
         "user",
         "USER",
         Kind::Text,
-        "The user to run each replica as, by name or uid [default: the node's user]",
+        "The user to run each replica as, by name or uid. A process needs one if its nodes run as root \
+         [default: the node's user]",
         |spec| one(spec.process.user.as_ref()),
         |spec, text| put(&mut spec.process.user, Ok(non_empty(text))),
     )
@@ -45,7 +46,8 @@ pub(super) const OPTIONS: &[Entry] = &[
             "user",
             KeyKind::TextOrNumber,
             "www-data",
-            "The user to run each replica as, by name or uid. If unset, it is the node's user.",
+            "The user to run each replica as, by name or uid. A new process needs one if its nodes run as root, \
+             and otherwise gets the node's user. Without this key, an existing process keeps its user.",
             "a compromised program then has only that user's permissions",
         )
         .read(trimmed),

@@ -147,7 +147,8 @@ pub(super) const OPTIONS: &[Entry] = &[
         "tasks",
         "COUNT",
         Kind::Text,
-        "The maximum number of processes and threads in each replica [default: no limit]",
+        "The maximum number of processes and threads in each replica [default: 15% of the host's tasks for a \
+         process, and no limit for containers]",
         |spec| one(spec.program.limits.tasks),
         |spec, text| put(&mut spec.program.limits.tasks, positive(text)),
     )
@@ -156,7 +157,8 @@ pub(super) const OPTIONS: &[Entry] = &[
         "tasks",
         KeyKind::Number(1, u32::MAX),
         "200",
-        "The maximum number of processes and threads in each replica. If unset, there is no limit.",
+        "The maximum number of processes and threads in each replica. If unset, a process gets 15% of its \
+         host's tasks, like a systemd service, and containers have no limit.",
         "a limit keeps one workload from starving the others",
     )),
 ];

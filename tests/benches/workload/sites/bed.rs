@@ -54,7 +54,10 @@ impl SiteEnv {
             let run = format!("{} httpd -f -p 127.0.0.1:{port} -h {}", self.busybox.display(), www.display());
             let on = [0, 1, 2].map(|rank| NAMES[(site + rank) % NAMES.len()]).join(", ");
             let url = format!("http://site-{site}.test");
-            format!("[workload]\nname = \"site-{site}\"\nrun = {run:?}\non = {on:?}\nport = {port}\nurl = {url:?}\n")
+            let user = postroad_test_support::own_user::key();
+            format!(
+                "[workload]\nname = \"site-{site}\"\n{user}run = {run:?}\non = {on:?}\nport = {port}\nurl = {url:?}\n"
+            )
         });
         self.write_fleet("workloads", files)
     }

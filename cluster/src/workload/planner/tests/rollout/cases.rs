@@ -292,3 +292,26 @@ fn history_is_bounded_and_keeps_rollback_targets() {
     assert!((HISTORY_BYTES_OF_ALL_MAX * 9 / 10..=HISTORY_BYTES_OF_ALL_MAX).contains(&bytes), "{bytes}");
     assert_eq!(cluster.record().history.revisions.len(), HISTORY_MAX, "large histories should be trimmed first");
 }
+
+#[test]
+fn only_processes_added_from_level_6_get_the_default_task_limit() {
+    for (added_at, chosen, expected) in [(5, None, None), (6, None, Some(4915)), (6, Some(9), Some(9))] {
+        let mut cluster = Cluster::empty(Level(added_at), 3);
+        let mut spec = WorkloadSpec { program: program("one"), ..WorkloadSpec::default() };
+        spec.program.limits.tasks = chosen;
+        let put = |spec: &WorkloadSpec, changed| WorkloadAction::Put {
+            name: "api".parse().unwrap(),
+            spec: Box::new(spec.clone()),
+            changed,
+        };
+        cluster.apply(put(&spec, None)).unwrap();
+        cluster.info.level = Level(6);
+        spec.program.command.push("updated".to_owned());
+        cluster.apply(put(&spec, Some(cluster.record().changed))).unwrap();
+        let revisions = &cluster.record().history.revisions;
+        assert_eq!(revisions.len(), 2);
+        for revision in revisions {
+            assert_eq!(revision.template.program.limits_with(|| Some(4915)).tasks, expected, "{added_at} {chosen:?}");
+        }
+    }
+}
