@@ -88,28 +88,12 @@ pub(in crate::cli) fn set(context: &Context, file: Option<&Path>) -> Result<Outp
     if !written.is_empty() && written.iter().all(|file| file.get("alert.heartbeat").is_none()) {
         warnings.push("without alert.heartbeat, nobody is notified if the whole cluster goes down".to_owned());
     }
-    if written.iter().filter_map(|file| file.get("alert.mail_server")).any(|url| exposes_password(&url)) {
-        warnings.push(
-            "the password in alert.mail_server is sent unencrypted. Use smtps://, or add ?tls=required for STARTTLS"
-                .to_owned(),
-        );
-    }
     Ok(output(&reports, context.style).warn(warnings))
 }
 
 /// Looks at every report, because an unreachable node between two reloads causes no delay.
 fn has_reloaded_a_node(reports: &[NodeReport]) -> bool {
     reports.iter().any(|report| report.is_configured)
-}
-
-/// Whether a mail server's URL has a password that would cross the network without TLS.
-fn exposes_password(url: &str) -> bool {
-    let Some((login, server)) = url.strip_prefix("smtp://").and_then(|rest| rest.rsplit_once('@')) else {
-        return false;
-    };
-    let is_local =
-        server.starts_with("[::1]") || matches!(server.split([':', '/']).next(), Some("localhost" | "127.0.0.1"));
-    login.contains(':') && !is_local && !server.contains("tls=")
 }
 
 /// Returns each control node with its inspected host, or the reason why it cannot be configured.
@@ -226,18 +210,5 @@ mod tests {
             |is_configured| NodeReport { node: String::new(), target: None, is_configured, tests: Ok(Vec::new()) };
         assert!(has_reloaded_a_node(&[report(true), report(false)]));
         assert!(!has_reloaded_a_node(&[report(false)]));
-    }
-
-    #[test]
-    fn password_is_exposed_only_without_tls_on_another_host() {
-        for (url, expected) in [
-            ("smtp://kim:hush@mail.example.com:2587", true),
-            ("smtp://kim:hush@mail.example.com?tls=required", false),
-            ("smtps://kim:hush@mail.example.com", false),
-            ("smtp://mail.example.com:25", false),
-            ("smtp://kim:hush@localhost:25", false),
-        ] {
-            assert_eq!(exposes_password(url), expected, "{url}");
-        }
     }
 }

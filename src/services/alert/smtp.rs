@@ -1,7 +1,7 @@
 //! Runs one SMTP session with a mail server. The mail library's own transport is not used, because it aborts the entire
 //! email if any recipient is rejected.
 
-use std::time::Duration;
+use std::{net::IpAddr, time::Duration};
 
 use lettre::{
     Address,
@@ -78,6 +78,11 @@ fn has_unescaped_login(url: &Url) -> bool {
         || url.fragment().is_some_and(|fragment| fragment.contains('@'))
 }
 
+/// Whether a connection to the host of a URL stays on this machine.
+fn is_loopback(host: &str) -> bool {
+    host == "localhost" || host.trim_matches(['[', ']']).parse::<IpAddr>().is_ok_and(|ip| ip.is_loopback())
+}
+
 impl Server {
     pub(super) fn new(address: &str) -> Result<Self, Failure> {
         let url = endpoint::parse(KEY, address)?;
@@ -87,11 +92,14 @@ impl Server {
         let tls = url.query_pairs().find(|(key, _)| key == "tls").map(|(_, value)| value);
         let (encryption, port) = match (url.scheme(), tls.as_deref()) {
             ("smtps", _) => (Encryption::Implicit(parameters()?), SUBMISSIONS_PORT),
-            (_, None) => (Encryption::Off, SMTP_PORT),
+            (_, None) if url.password().is_some() && !is_loopback(host) => {
+                (Encryption::StartTls { parameters: parameters()?, is_required: true }, SMTP_PORT)
+            }
+            (_, None | Some("off")) => (Encryption::Off, SMTP_PORT),
             (_, Some(mode @ ("required" | "opportunistic"))) => {
                 (Encryption::StartTls { parameters: parameters()?, is_required: mode == "required" }, SUBMISSION_PORT)
             }
-            _ => return Err(invalid(KEY, "tls must be required or opportunistic")),
+            _ => return Err(invalid(KEY, "tls must be required, opportunistic or off")),
         };
         let decoded = |text: &str| {
             let text = percent_decode_str(text).decode_utf8();
@@ -211,6 +219,21 @@ async fn step<T>(
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn password_leaves_the_host_only_over_tls_by_default() {
+        for (url, needs_tls) in [
+            ("smtp://kim:hush@mail.example.com:2587", true),
+            ("smtp://kim:hush@192.0.2.1", true),
+            ("smtp://kim:hush@mail.example.com?tls=off", false),
+            ("smtp://mail.example.com", false),
+            ("smtp://kim:hush@localhost", false),
+            ("smtp://kim:hush@[::1]:25", false),
+        ] {
+            let encryption = Server::new(url).unwrap().encryption;
+            assert_eq!(matches!(encryption, Encryption::StartTls { is_required: true, .. }), needs_tls, "{url}");
+        }
+    }
 
     #[test]
     fn detects_a_login_that_passes_as_the_host() {

@@ -89,10 +89,11 @@ pub(super) const MAIL_SERVER: Key = Key {
     kind: Kind::Url(&["smtps", "smtp"]),
     default: None,
     example: "smtps://postroad:PASSWORD@mail.example.com",
-    summary: "The mail server's URL. smtps://HOST uses TLS, smtp://HOST?tls=required uses STARTTLS, and plain \
-              smtp://HOST is unencrypted. A path, as in smtps://HOST/ams-1.example.com, sets the name that this host \
-              sends in EHLO. Without a path, a host that has no fully qualified name sends [127.0.0.1], and tries the \
-              domain of alert.mail_from if the server rejects that.",
+    summary: "The mail server's URL. smtps://HOST uses TLS, and smtp://HOST?tls=required uses STARTTLS. Plain \
+              smtp://HOST requires STARTTLS if it has a password and HOST is not loopback, and is otherwise \
+              unencrypted. ?tls=off never encrypts. A path, as in smtps://HOST/ams-1.example.com, sets the name that \
+              this host sends in EHLO. Without a path, a host that has no fully qualified name sends [127.0.0.1], and \
+              tries the domain of alert.mail_from if the server rejects that.",
     reason: "the URL can hold a user name and a password, in which @ and : are written as %40 and %3A",
 };
 
