@@ -81,10 +81,10 @@ fn exec_runs_command_in_context_of_process_replica() {
     cluster.0.start(1);
     let hosts = &cluster.0;
     hosts.until(0, "workload exec app -i -- true", |_| true);
-    let (child, mark) = Streams { hosts, from: 0, line: "exec app" }.start_ignoring_signals("-t");
+    let (terminal, mark) = Streams { hosts, from: 0, line: "exec app" }.start_in_terminal("-t");
     hosts.cli(0, "workload stop app").done();
     mark.ends();
-    assert_eq!(child.wait_with_output().unwrap().status.code(), Some(137));
+    terminal.ends_with(137);
 }
 
 #[test]
@@ -104,9 +104,10 @@ fn redirected_output_is_complete_and_unchanged_without_flags() {
     assert_eq!(streams.shell("", "exit 7").output().unwrap().status.code(), Some(1));
     assert_eq!(streams.shell("--timeout 1", "sleep 600").output().unwrap().status.code(), Some(5));
 
-    for (flags, warning) in [("", "did not receive standard input"), ("-t", "-t changes line endings")] {
-        let output = streams.shell(flags, "true").stdin(fs::File::open(&path).unwrap()).output().unwrap();
-        assert!(String::from_utf8_lossy(&output.stderr).contains(warning), "{output:?}");
+    for flags in ["", "-t"] {
+        let output = streams.shell(flags, "echo ran").stdin(fs::File::open(&path).unwrap()).output().unwrap();
+        assert_eq!((output.status.code(), &output.stdout[..]), (Some(2), &b""[..]), "{output:?}");
+        assert!(String::from_utf8_lossy(&output.stderr).contains("Add -i"), "{output:?}");
     }
 }
 

@@ -112,10 +112,10 @@ fn exec_runs_in_project_service_and_logs_are_filtered() {
     site.cli(&env, "logs", "--service db").failed(2, "USAGE");
 
     // On its own, the engine would let the command run forever.
-    let (child, mark) = streams.start_ignoring_signals("-t");
+    let (terminal, mark) = streams.start_in_terminal("-t");
     kill_process(env.hosts.worker(1), Signal::KILL).unwrap();
     mark.ends();
-    assert_eq!(child.wait_with_output().unwrap().status.code(), Some(4));
+    terminal.ends_with(4);
 
     let (child, _) = streams.start_ignoring_signals("-i");
     env.engine(1).kill();

@@ -136,6 +136,14 @@ impl Streams<'_> {
         (child, mark)
     }
 
+    /// Like [`Self::start_ignoring_signals`], with a terminal as standard input and output.
+    pub fn start_in_terminal(self, flags: &str) -> (Terminal, Mark) {
+        let mark = Mark::new();
+        let mut terminal = Terminal::start(self.command(flags, &["sh", "-c", STUBBORN, &mark.0]));
+        terminal.shows("ready");
+        (terminal, mark)
+    }
+
     /// Runs all the checks below concurrently.
     pub fn behave_as_with_docker(self) {
         thread::scope(|scope| {
@@ -169,12 +177,12 @@ impl Streams<'_> {
     }
 
     fn have_a_terminal(self) {
-        assert_eq!(
-            self.shell("-it", "true").output().unwrap().status.code(),
-            Some(2),
-            "-t should fail when stdin is not a terminal"
-        );
-        assert_eq!(self.output_of("-t", "test -t 1 && echo $TERM >&2"), "xterm\r\n");
+        for flags in ["-t", "-it"] {
+            assert_eq!(self.output_of(flags, "echo dump; echo note >&2"), "dump\n", "{flags} should not alter a dump");
+        }
+        let mut terminal = Terminal::start(self.shell("-t", "test -t 1 && echo $TERM >&2"));
+        terminal.shows("xterm");
+        terminal.ends_with(0);
 
         let size = |size: &str| format!("until [ \"$(stty size)\" = '{size}' ]; do sleep 0.1; done; echo is {size}");
         let script = format!(
@@ -195,9 +203,7 @@ impl Streams<'_> {
         terminal.types("\x03");
         terminal.ends_with(9);
 
-        let mark = Mark::new();
-        let mut terminal = Terminal::start(self.command("-it", &["sh", "-c", STUBBORN, &mark.0]));
-        terminal.shows("ready");
+        let (terminal, mark) = self.start_in_terminal("-it");
         kill_process(Pid::from_child(&terminal.child), Signal::TERM).unwrap();
         terminal.ends_with(143);
         mark.ends();

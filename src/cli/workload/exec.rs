@@ -27,6 +27,9 @@ use serde_json::json;
 
 use crate::cli::{Context, read};
 
+const NOT_STARTED: &str = "the command was not started";
+const RAN_WITHOUT_INPUT: &str = "the command ran without it";
+
 /// The arguments shared by `exec` and `run`.
 #[derive(Debug, Args)]
 pub(super) struct CommandOptions {
@@ -41,7 +44,7 @@ pub(super) struct CommandOptions {
     /// Forward standard input to the command
     #[arg(short, long)]
     interactive: bool,
-    /// Allocate a pseudo-terminal
+    /// Allocate a pseudo-terminal, unless standard output goes to a file or a pipe
     #[arg(short, long)]
     tty: bool,
     /// The program and its arguments, after --
@@ -72,6 +75,7 @@ impl Exec {
         let client = context.client()?;
         let workload = read(&present::settled_workload(&client, &self.options.workload)?)?;
         let node = self.options.node(&workload)?;
+        self.options.check_input(NOT_STARTED)?;
         // A job returns only the start of the output, as text. That is enough for a terminal, but not for a dump.
         let is_redirected = !context.global.json && !io::stdout().is_terminal();
         if is_redirected {
@@ -79,7 +83,7 @@ impl Exec {
             match stream::run_redirected(context, &start, Duration::from_secs(self.timeout.into())) {
                 // The command has not started. The job below fails if it cannot return the output intact.
                 Err(failure) if failure.code == "NODE_TOO_OLD" => {}
-                status => return Ok(self.finish(Output::default(), &node, status?)),
+                status => return self.finish(Output::default(), &node, status?),
             }
         }
         let done = self.job(&client, &node, &workload)?;
@@ -88,11 +92,12 @@ impl Exec {
         }
         let truncation_note =
             (done.is_cut && !context.global.json).then(|| "to get the complete output, use -i".to_owned());
-        Ok(self.finish(to_output(&node, &done).warn(truncation_note), &node, done.exit_code))
+        self.finish(to_output(&node, &done).warn(truncation_note), &node, done.exit_code)
     }
 
     /// Adds the exit status and warnings for a command that ran without `-i` or `-t`.
-    fn finish(&self, output: Output, node: &str, exit_code: Option<i32>) -> Output {
+    fn finish(&self, output: Output, node: &str, exit_code: Option<i32>) -> Result<Output, Failure> {
+        self.options.check_input(RAN_WITHOUT_INPUT)?;
         let (exit, end) = match exit_code {
             Some(0) => (None, None),
             Some(status) => (Some(Kind::Failed), Some(format!("the command exited with status {status} on {node}"))),
@@ -102,7 +107,7 @@ impl Exec {
                 (Some(Kind::TimedOut), Some(end))
             }
         };
-        Output { exit, ..output }.warn(self.options.ignored_input()).warn(end)
+        Ok(Output { exit, ..output }.warn(end))
     }
 
     fn job(&self, client: &Client, node: &str, workload: &Workload) -> Result<ExecOutput, Failure> {
@@ -137,15 +142,22 @@ impl CommandOptions {
     pub(super) fn stream(&self, context: &Context, is_one_off: bool) -> Result<Output, Failure> {
         let client = context.client()?;
         let node = self.node(&read(&present::settled_workload(&client, &self.workload)?)?)?;
-        let output = stream::run(context, &self.command_start(node, is_one_off))?;
-        Ok(output.warn(self.ignored_input()))
+        self.check_input(NOT_STARTED)?;
+        let (output, status) = stream::run(context, &self.command_start(node, is_one_off))?;
+        self.check_input(RAN_WITHOUT_INPUT)?;
+        let _ = context.exit.set(status.into());
+        Ok(output)
     }
 
-    /// Returns a warning if standard input has data that the command did not receive, as in `psql < dump` without `-i`.
-    fn ignored_input(&self) -> Option<String> {
+    /// Fails if standard input has data that is not forwarded, as in `psql < dump` without `-i`, which would otherwise
+    /// succeed and load nothing. A pipe may fill only later, so this is checked both before and after the command.
+    fn check_input(&self, effect: &str) -> Result<(), Failure> {
         let stdin = io::stdin();
-        let has_data = !stdin.is_terminal() && ioctl_fionread(&stdin).is_ok_and(|bytes| bytes > 0);
-        (has_data && !self.interactive).then(|| "the command did not receive standard input. To send it, use -i".into())
+        if self.interactive || stdin.is_terminal() || !ioctl_fionread(&stdin).is_ok_and(|bytes| bytes > 0) {
+            return Ok(());
+        }
+        Err(Failure::usage(format!("standard input has data, which only -i forwards; {effect}"))
+            .hint("Add -i to send it to the command. If it is not meant for the command, add </dev/null"))
     }
 
     fn command_start(&self, node: String, is_one_off: bool) -> CommandStart {
@@ -156,7 +168,8 @@ impl CommandOptions {
             service: self.service.clone(),
             command: self.command.clone(),
             has_input: self.interactive,
-            terminal: self.tty.then(terminal::size),
+            // A terminal changes line endings and mixes in error messages, which would corrupt a dump.
+            terminal: (self.tty && io::stdout().is_terminal()).then(terminal::size),
         }
     }
 

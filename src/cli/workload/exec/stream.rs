@@ -48,8 +48,8 @@ enum Destination<'a> {
     Redirected,
 }
 
-/// Runs the command and adopts its exit status. With `--json`, returns the start of its output instead of printing it.
-pub(super) fn run(context: &Context, start: &CommandStart) -> Result<Output, Failure> {
+/// Runs the command and returns its exit status. With `--json`, returns the start of its output instead of printing it.
+pub(super) fn run(context: &Context, start: &CommandStart) -> Result<(Output, u8), Failure> {
     let is_json = context.global.json;
     if needs_raw_mode(start) && (is_json || !io::stdin().is_terminal()) {
         return Err(Failure::usage("-i with -t requires a terminal on standard input, and cannot be used with --json")
@@ -59,13 +59,8 @@ pub(super) fn run(context: &Context, start: &CommandStart) -> Result<Output, Fai
     let destination = kept.as_mut().map_or(Destination::Attached, Destination::Buffer);
     let status = attach(context, start, destination, None)?;
     // Clamp to 255. Truncating to the low byte could give 0, which means success.
-    let _ = context.exit.set(status.and_then(|status| u8::try_from(status).ok()).unwrap_or(u8::MAX).into());
-    let is_altered = start.terminal.is_some() && !is_json && !io::stdout().is_terminal();
-    let warning = is_altered.then(|| {
-        "-t changes line endings and mixes error messages into the output. For a dump or other data, use -i without -t"
-            .to_owned()
-    });
-    Ok(kept.map_or_default(|kept| super::to_output(&start.node, &kept.with(status))).warn(warning))
+    let exit = status.and_then(|status| u8::try_from(status).ok()).unwrap_or(u8::MAX);
+    Ok((kept.map_or_default(|kept| super::to_output(&start.node, &kept.with(status))), exit))
 }
 
 /// Runs a command whose output goes to a file or a pipe. Returns its exit status, or `None` after `limit`.
