@@ -3,7 +3,7 @@
 # shellcheck disable=SC2154 # .ci/run sets the variables that this file does not.
 
 # Oldest first. The last one is the previous release.
-releases=(eb353e5 ce361c7 28d9111 982b678 154e8255)
+releases=(eb353e5 ce361c7 28d9111 982b678 154e8255 af87fb28)
 # The parts of the release tier: the areas in .ci/areas, and then the checks that have a function `release_NAME`.
 areas=(balancers cluster containers data health ingress links setup upgrades workloads)
 checks=(simulation engines packages fuzz newcomer weigh)
@@ -122,10 +122,11 @@ release_simulation() {
     "$built/simulations" scale
 }
 
-# Repeats the container tests on the newest Docker. The `images` tests choose their own engines.
+# Repeats the container tests on the newest Docker. The `images` and `stored` tests need specific engines.
 release_engines() {
     local modules
-    mapfile -t modules < <(git grep -l EngineEnv -- tests/release ':!tests/release/images*' | cut -d / -f 3 | sed 's/\.rs$//; s/$/::/' | sort -u)
+    mapfile -t modules < <(git grep -l EngineEnv -- tests/release ':!tests/release/images*' ':!tests/release/stored.rs' |
+        cut -d / -f 3 | sed 's/\.rs$//; s/$/::/' | sort -u)
     step 'containers on the newest Docker, with the containerd image store'
     POSTROAD_IMAGE_STORE=containerd run_tests --test release -- "${modules[@]}"
     step 'containers that change hosts, with that store beside the classic one'

@@ -31,7 +31,7 @@ fn program() -> Program {
 fn mcp_tools_keep_their_parameters() {
     let program = program();
     let mut found = Lines::default();
-    if !program.is_first {
+    if !program.is_first() {
         let mut server =
             program.command(&["workload", "mcp"]).stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
         writeln!(server.stdin.take().unwrap(), "{}", json!({ "jsonrpc": "2.0", "id": 1, "method": "tools/list" }))

@@ -175,7 +175,7 @@ fn a_worker_that_hangs_is_replaced() {
 fn failed_reload_keeps_binary_configuration_and_connections() {
     let mut hosts = Hosts::new(2);
     let installed = hosts.path("postroad");
-    let newer = program_of("0.5.1");
+    let newer = program_of("0.6.1");
     let install = |program: &Path| {
         let _ = fs::remove_file(&installed);
         symlink(program, &installed).unwrap();
@@ -233,7 +233,7 @@ fn failed_reload_keeps_binary_configuration_and_connections() {
 
     hosts.configure(WEB, "");
     let done = hosts.cli(WEB, "node reload").done();
-    assert_eq!((&done["release"], &done["kept"], &done["reset"]), (&"0.5.1".into(), &1.into(), &0.into()), "{done}");
+    assert_eq!((&done["release"], &done["kept"], &done["reset"]), (&"0.6.1".into(), &1.into(), &0.into()), "{done}");
     assert!(echo::works(&flow), "{}", hosts.log(WEB));
     runs(&newer);
     eventually("the new binary has set its process name", || status_line(supervisor, "Name:") == "postroad");
@@ -241,7 +241,7 @@ fn failed_reload_keeps_binary_configuration_and_connections() {
     // One crash may be a fluke. After three, the previous binary is restored, even though it is no longer at its path.
     for _ in 0..3 {
         let report = process(&hosts, WEB, |_| true);
-        assert_eq!(report["release"], "0.5.1");
+        assert_eq!(report["release"], "0.6.1");
         kill_process(hosts.worker(WEB), Signal::KILL).unwrap();
         process(&hosts, WEB, |process| process["worker"] != report["worker"]);
     }

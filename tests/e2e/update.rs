@@ -20,7 +20,7 @@ use serde_json::Value;
 
 const CONTROL: usize = 0;
 const WEB: usize = 1;
-const NEXT: &str = "0.5.1";
+const NEXT: &str = "0.6.1";
 const NOBODY: u32 = 65_534;
 
 fn until_all_run(hosts: &Hosts, release: &str) {
@@ -80,8 +80,8 @@ fn command_tracks_update_across_own_node_reload_and_connection_stays_open() {
     println!("{text}");
     let places = [
         "At ams-1: connections through",
-        "web-1 is running 0.5.1",
-        "ams-1 is running 0.5.1",
+        "web-1 is running 0.6.1",
+        "ams-1 is running 0.6.1",
         "has finished: 2 of 2 nodes",
     ];
     let places = places.map(|line| text.find(line));
@@ -91,12 +91,12 @@ fn command_tracks_update_across_own_node_reload_and_connection_stays_open() {
     let status = hosts.until(WEB, "update status", |status| status["run"]["state"] == "finished");
     assert_eq!(column(&status["run"]["nodes"], "previous"), [RELEASE; 2]);
     println!("{}", printed(&hosts, CONTROL, "update status"));
-    assert!(printed(&hosts, CONTROL, &format!("update start {archive}")).contains("already run 0.5.1"));
+    assert!(printed(&hosts, CONTROL, &format!("update start {archive}")).contains("already run 0.6.1"));
 
     // The host's binary is now older than the node's. It must not reject the new release's configuration keys without
     // saying that it is outdated, and the node must still start with them.
     hosts.configure(WEB, &format!("{}[of_a_later_release]\nkey = 1\n", key.configuration()));
-    assert!(hosts.cli(WEB, "config show").failed(1, "CONFIG_INVALID").contains("an update installed 0.5.1"));
+    assert!(hosts.cli(WEB, "config show").failed(1, "CONFIG_INVALID").contains("an update installed 0.6.1"));
     hosts.signal(WEB, Signal::KILL);
     // A release that dies before it can log is reported and retried.
     fs::remove_file(&newer_config).unwrap();
@@ -112,7 +112,7 @@ fn command_tracks_update_across_own_node_reload_and_connection_stays_open() {
     fs::rename(hosts.path("whole.toml"), &newer_config).unwrap();
     hosts.until(WEB, "status", |_| true);
     let status = String::from_utf8(hosts.command(WEB, &["status", "--verbose"]).output().unwrap().stdout).unwrap();
-    let lines = ["because an update installed release 0.5.1", &format!("this command is from release {RELEASE}")];
+    let lines = ["because an update installed release 0.6.1", &format!("this command is from release {RELEASE}")];
     assert!(lines.iter().all(|line| status.contains(line)), "{status}");
     let supervisor = format!("/proc/{}/exe", hosts.supervisor(WEB));
     let own = fs::canonicalize(paths::program()).unwrap();

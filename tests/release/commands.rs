@@ -6,7 +6,11 @@ use std::{env, fs, path::Path};
 
 use postroad_test_support::{
     skip::skip,
-    tour::{Program, Tour, http::Recorded, script},
+    tour::{
+        Program, Tour,
+        http::Recorded,
+        script::{self, Step},
+    },
 };
 
 /// The first release's commands that read a field whose meaning has since changed: `health`, and a recording's `noun`.
@@ -35,16 +39,11 @@ fn current_cli_works_against_older_nodes() {
         let mut tour = Tour::new(earlier.clone(), Program::own());
         tour.take_all("build");
         let mut lines = Vec::new();
-        let is_before_third = !tour.steps("read").iter().any(|step| step.needs_third);
-        let is_before_fourth = !tour.steps("read").iter().any(|step| step.needs_fourth);
-        let steps = script::section("read").into_iter().filter(|step| !(step.needs_fourth && is_before_fourth));
-        let is_before_fifth = !tour.steps("read").iter().any(|step| step.needs_fifth);
-        let steps = steps.filter(|step| !(step.needs_fifth && is_before_fifth));
-        let is_before_sixth = !tour.steps("read").iter().any(|step| step.needs_sixth);
-        let steps = steps.filter(|step| !(step.needs_sixth && is_before_sixth));
-        for step in steps.filter(|step| !(step.is_lost_in_second || (step.needs_third && is_before_third))) {
+        // The first release also gets the steps of the second, which it must reject.
+        let is_tried = |step: &Step| !step.is_lost_in_second && step.first_release <= earlier.release.max(2);
+        for step in script::section("read").into_iter().filter(is_tried) {
             let line = tour.fill(&step.line);
-            let is_unsupported = earlier.is_first && step.needs_second;
+            let is_unsupported = step.first_release > earlier.release;
             let is_for_api =
                 !["metrics", "webhook", "GET", "balancer status"].iter().any(|word| line.starts_with(word));
             if is_unsupported && (!is_for_api || line.contains('{')) {
@@ -76,7 +75,7 @@ fn older_cli_works_against_current_nodes() {
         let mut tour = Tour::new(Program::own(), earlier.clone());
         tour.take_all("build");
         for step in tour.steps("read") {
-            if earlier.is_first && LOST.contains(&step.line.as_str()) {
+            if earlier.is_first() && LOST.contains(&step.line.as_str()) {
                 assert_eq!(tour.attempt(&step).json["error"]["code"], "ANSWER_MALFORMED", "{}", step.line);
             } else {
                 tour.take(&step);

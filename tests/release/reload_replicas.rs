@@ -138,6 +138,11 @@ fn fourth_release_replica_survives_reload() {
 }
 
 #[test]
+fn fifth_release_replica_survives_reload() {
+    assert_replica_runs_on(Release::Fifth);
+}
+
+#[test]
 fn previous_release_replica_survives_reload() {
     assert_replica_runs_on(Release::PREVIOUS);
 }

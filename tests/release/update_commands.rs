@@ -24,7 +24,7 @@ const CONTROL: usize = 0;
 const WEB: usize = 1;
 
 /// The version that these tests update to.
-const NEXT: &str = "0.5.1";
+const NEXT: &str = "0.6.1";
 
 /// The space on the small disk beyond what a release must leave free.
 const SPARE_BYTES: u64 = 4 << 20;
@@ -142,7 +142,7 @@ fn update_is_reapplied_to_reverted_node_then_restored_paused_abandoned_confirmed
     hosts.start(WEB);
     hosts.until(CONTROL, "status", |status| {
         let problems = status["problems"].to_string();
-        problems.contains("UPDATE_NODE_BEHIND") && problems.contains("since the update to 0.5.1: web-1")
+        problems.contains("UPDATE_NODE_BEHIND") && problems.contains("since the update to 0.6.1: web-1")
     });
     hosts.cli(CONTROL, &start).done();
     until_releases(&hosts, [NEXT; 2]);

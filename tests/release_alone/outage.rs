@@ -11,7 +11,7 @@ use crate::rolling::reports_unreadable_data;
 
 #[test]
 fn nodes_that_are_upgraded_without_a_control_plane_keep_their_links() {
-    for release in [Release::First, Release::Second, Release::Third, Release::Fourth, Release::Fifth] {
+    for release in [Release::First, Release::Second, Release::Third, Release::Fourth, Release::Fifth, Release::Sixth] {
         let mut hosts = hosts_of(release, 4);
         hosts.init_cluster();
         for (host, name, role) in [(1, "fra-1", "relay"), (2, "web-1", "node"), (3, "db-1", "node")] {

@@ -136,7 +136,12 @@ fn control_nodes_are_upgraded_last_and_plain_node_rolls_back() {
 /// This release stores nothing that the previous release cannot read, so rollback remains possible.
 #[test]
 fn previous_release_fleet_upgrades_and_rolls_back_at_its_format_level() {
-    upgrade_and_go_back(Release::PREVIOUS, 4);
+    upgrade_and_go_back(Release::PREVIOUS, 5);
+}
+
+#[test]
+fn fifth_release_fleet_upgrades_and_rolls_back_at_its_format_level() {
+    upgrade_and_go_back(Release::Fifth, 4);
 }
 
 #[test]

@@ -22,7 +22,7 @@ use postroad_test_support::{
 use rustix::process::Signal;
 
 const NAMES: [&str; 6] = ["ams-1", "ams-2", "ams-3", "fra-1", "web-1", "db-1"];
-const NEXT: &str = "0.5.1";
+const NEXT: &str = "0.6.1";
 
 /// How long an update may take on a slow machine.
 const RUN_TIMEOUT: Duration = Duration::from_mins(10);

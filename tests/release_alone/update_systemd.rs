@@ -9,7 +9,7 @@ use postroad_test_support::{
     systemd::{INIT, Systemd},
 };
 
-const NEXT: &str = "0.5.1";
+const NEXT: &str = "0.6.1";
 
 const MAIN: &str = "$(systemctl show --value -p MainPID postroad)";
 
@@ -51,18 +51,18 @@ fn sandboxed_node_updates_and_keeps_release_until_package_catches_up() {
 
     host.until("postroad update start /srv/next.tar.gz --no-wait");
     host.until("postroad update status | tee /dev/stderr | grep -E 'has (finished|failed)'");
-    until_status(&host, "because an update installed release 0.5.1");
+    until_status(&host, "because an update installed release 0.6.1");
     until_status(&host, &format!("this command is from release {RELEASE}"));
     until_supervisor_runs(&host, installed);
     assert_eq!(host.run(&format!("systemctl is-active -q postroad; echo {MAIN}")), main);
-    host.until("systemctl show --value -p StatusText postroad | grep -x 'Worker [0-9]* runs release 0.5.1'");
+    host.until("systemctl show --value -p StatusText postroad | grep -x 'Worker [0-9]* runs release 0.6.1'");
 
     host.run("systemctl restart postroad");
-    until_status(&host, "because an update installed release 0.5.1");
+    until_status(&host, "because an update installed release 0.6.1");
     until_supervisor_runs(&host, installed);
 
     install(&host, "/run/test/postroad");
-    until_status(&host, &format!("release 0.5.1, and /usr/bin/postroad is the older release {RELEASE}"));
+    until_status(&host, &format!("release 0.6.1, and /usr/bin/postroad is the older release {RELEASE}"));
     let newer = "/var/lib/postroad/releases/*/postroad";
     host.run("echo '[half edited' >>/etc/postroad/postroad.toml");
     assert!(install(&host, newer).starts_with("Warning: postroad.service has not completed its reload"));

@@ -18,11 +18,13 @@ pub enum Release {
     Fourth,
     /// Reads format level 4.
     Fifth,
+    /// Reads format level 5.
+    Sixth,
     This,
 }
 
 impl Release {
-    pub const PREVIOUS: Self = Self::Fifth;
+    pub const PREVIOUS: Self = Self::Sixth;
 
     pub fn program(self) -> PathBuf {
         let commit = match self {
@@ -31,6 +33,7 @@ impl Release {
             Self::Third => "28d9111",
             Self::Fourth => "982b678",
             Self::Fifth => "154e8255",
+            Self::Sixth => "af87fb28",
             Self::This => return paths::program().into(),
         };
         let directory = env::var_os("POSTROAD_RELEASES").expect("run these tests with .ci/run release");

@@ -39,51 +39,47 @@ const PAUSE: Duration = Duration::from_millis(200);
 /// Every name in the cluster contains a digit, which distinguishes it from a field name.
 const NODES: [&str; 6] = ["ams-1", "ams-2", "fra-1", "par-1", "lon-1", "web-1"];
 
+/// The versions of the earlier releases, starting with the second. The first release also reports 0.1.0.
+const VERSIONS: [&str; 5] = ["0.1.0", "0.2.0", "0.3.0", "0.4.0", "0.5.0"];
+
+/// The number of the release that is being developed.
+const THIS_RELEASE: usize = VERSIONS.len() + 2;
+
 /// A build of `postroad`.
 #[derive(Clone)]
 pub struct Program {
     pub path: PathBuf,
-    /// Whether it is the first release, which has no workloads, health servers, alerts or media.
-    pub is_first: bool,
-    /// Whether it is the second release, which is missing some routes that the first release has.
-    is_second: bool,
-    is_third: bool,
-    is_fourth: bool,
-    is_fifth: bool,
+    /// The number of its release, starting at 1.
+    pub release: usize,
 }
 
 impl Program {
     pub fn own() -> Self {
-        Self {
-            path: paths::program().into(),
-            is_first: false,
-            is_second: false,
-            is_third: false,
-            is_fourth: false,
-            is_fifth: false,
-        }
+        Self { path: paths::program().into(), release: THIS_RELEASE }
     }
 
     pub fn at(path: PathBuf) -> Self {
         let help = Command::new(&path).args(["workload", "--help"]).output();
-        let is_first = !help.unwrap_or_else(|error| panic!("{}: {error}", path.display())).status.success();
-        let version = Command::new(&path).arg("--version").output().unwrap().stdout;
-        Self {
-            path,
-            is_first,
-            is_second: !is_first && version.ends_with(b" 0.1.0\n"),
-            is_third: version.ends_with(b" 0.2.0\n"),
-            is_fourth: version.starts_with(b"postroad 0.3.0"),
-            is_fifth: version.starts_with(b"postroad 0.4.0"),
+        if !help.unwrap_or_else(|error| panic!("{}: {error}", path.display())).status.success() {
+            return Self { path, release: 1 };
         }
+        let printed = String::from_utf8(Command::new(&path).arg("--version").output().unwrap().stdout).unwrap();
+        let version = printed.split_whitespace().nth(1).unwrap();
+        let release = VERSIONS.iter().position(|known| *known == version).map_or(THIS_RELEASE, |index| index + 2);
+        Self { path, release }
+    }
+
+    /// Whether it is the first release, which has no workloads, health servers, alerts or media.
+    pub fn is_first(&self) -> bool {
+        self.release == 1
     }
 
     /// Builds a command with these arguments, without inheriting this machine's environment.
     pub fn command(&self, words: &[&str]) -> Command {
         let mut words = words.to_vec();
         match words.first_mut() {
-            Some(noun @ &mut "balancer") if self.is_first => *noun = "balance",
-            Some(noun @ &mut "explain") if self.is_first => *noun = "why",
+            Some(noun @ &mut "balancer") if self.is_first() => *noun = "balance",
+            Some(noun @ &mut "explain") if self.is_first() => *noun = "why",
             _ => {}
         }
         let mut command = Command::new(&self.path);
@@ -210,7 +206,7 @@ impl Tour {
                 _ => "",
             };
             config += match node {
-                _ if self.node_program.is_first || self.command_program.is_first => "",
+                _ if self.node_program.is_first() || self.command_program.is_first() => "",
                 "ams-1" => "[alert]\nwebhook = 'http://{web}/hook'\nbegins_after_seconds = 1\n",
                 // A replica on one of two control nodes is a single point of failure, which the status shows.
                 "ams-2" => "[alert]\nwebhook = 'http://{web}/hook'\nbegins_after_seconds = 1\n[workload]\nrun = 'on'\n",
@@ -235,16 +231,9 @@ impl Tour {
 
     /// The steps of a section that both binaries support.
     pub fn steps(&self, section: &str) -> Vec<Step> {
-        let is_first = self.node_program.is_first || self.command_program.is_first;
-        let is_before_third = is_first || self.node_program.is_second || self.command_program.is_second;
-        let is_unsupported = |step: &Step| {
-            (step.needs_second && is_first)
-                || (step.needs_third && is_before_third)
-                || (step.needs_fourth && (self.node_program.is_third || self.command_program.is_third))
-                || (step.needs_fifth && (self.node_program.is_fourth || self.command_program.is_fourth))
-                || (step.needs_sixth && (self.node_program.is_fifth || self.command_program.is_fifth))
-                || (step.is_lost_in_second && self.node_program.is_second)
-        };
+        let oldest = self.node_program.release.min(self.command_program.release);
+        let is_unsupported =
+            |step: &Step| step.first_release > oldest || (step.is_lost_in_second && self.node_program.release == 2);
         script::section(section).into_iter().filter(|step| !is_unsupported(step)).collect()
     }
 

@@ -382,7 +382,7 @@ fn rebalancing_pauses_during_an_update_while_flows_still_leave_a_drained_relay()
         fleet.world.join(idle).await.unwrap();
         sleep(seconds(6)).await;
         let mut flow = fleet.open().await;
-        let archives = vec![fleet.world.upload_release("0.5.1")];
+        let archives = vec![fleet.world.upload_release("0.6.1")];
         let options = Options { batch: 1, observe_seconds: 0, force: false };
         fleet.world.propose(Action::Capability(UpdateAction::Start { archives, options }.into())).await.unwrap();
         for relay in [FRA, PAR] {

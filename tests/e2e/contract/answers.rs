@@ -70,7 +70,7 @@ fn commands_parse_responses_from_every_earlier_release() {
         }
         releases += 1;
     }
-    assert!(releases >= 5 && too_old > 0, "{releases} releases, {too_old} features that they lack");
+    assert!(releases >= 6 && too_old > 0, "{releases} releases, {too_old} features that they lack");
 }
 
 /// Adds a field that this release does not know to every object, except maps and enum variants.
@@ -96,7 +96,9 @@ fn add_unknown_fields(value: &mut Value) {
 #[test]
 fn commands_ignore_unknown_fields() {
     for Recorded { line, exit, mut exchanges, .. } in
-        ["ce361c7.jsonl", "28d9111.jsonl", "982b678.jsonl", "154e8255.jsonl"].into_iter().flat_map(recorded)
+        ["ce361c7.jsonl", "28d9111.jsonl", "982b678.jsonl", "154e8255.jsonl", "af87fb28.jsonl"]
+            .into_iter()
+            .flat_map(recorded)
     {
         for exchange in &mut exchanges {
             add_unknown_fields(&mut exchange.answer["data"]);

@@ -1,4 +1,4 @@
-//! Runs the commands of 0.3.0 and 0.4.0 against this release's nodes, on workloads that use every feature of their
+//! Runs the commands of 0.3.0 to 0.5.0 against this release's nodes, on workloads that use every feature of their
 //! release. Each release is tested on a new cluster, and on a cluster that was upgraded after the workloads were added.
 
 use std::{
@@ -251,7 +251,7 @@ fn assert_scripts_keep_working(earlier: Release, first_nodes: Release) {
 
 #[test]
 fn the_workloads_use_every_flag_of_their_release() {
-    for release in [Release::Fourth, Release::Fifth] {
+    for release in [Release::Fourth, Release::Fifth, Release::Sixth] {
         let help = std::process::Command::new(release.program()).args(["workload", "add", "--help"]).output().unwrap();
         let help = String::from_utf8(help.stdout).unwrap();
         let used = format!("{} --prove-after {NOT_STORED}", commands_of(release).join(" "));
@@ -282,6 +282,16 @@ fn scripts_for_0_4_0_work_on_a_new_cluster() {
 #[test]
 fn scripts_for_0_4_0_work_after_an_upgrade() {
     assert_scripts_keep_working(Release::Fifth, Release::Fifth);
+}
+
+#[test]
+fn scripts_for_0_5_0_work_on_a_new_cluster() {
+    assert_scripts_keep_working(Release::Sixth, Release::This);
+}
+
+#[test]
+fn scripts_for_0_5_0_work_after_an_upgrade() {
+    assert_scripts_keep_working(Release::Sixth, Release::Sixth);
 }
 
 #[test]

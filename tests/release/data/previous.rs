@@ -34,7 +34,7 @@ fn copied_by(release: Release) -> Option<DataHosts> {
 
 #[test]
 fn data_moves_to_upgraded_standby_and_back() {
-    for release in [Release::Fourth, Release::PREVIOUS] {
+    for release in [Release::Fourth, Release::Fifth, Release::PREVIOUS] {
         assert_data_moves_both_ways(release);
     }
 }
@@ -51,7 +51,7 @@ fn assert_data_moves_both_ways(release: Release) {
 
 #[test]
 fn copy_from_previous_release_is_continued_and_kept_as_earlier_copy() {
-    for release in [Release::Fourth, Release::PREVIOUS] {
+    for release in [Release::Fourth, Release::Fifth, Release::PREVIOUS] {
         assert_copy_is_continued(release);
     }
 }
@@ -81,7 +81,8 @@ fn assert_copy_is_continued(release: Release) {
 #[test]
 fn first_backup_after_an_upgrade_detects_an_emptied_directory() {
     let Some(mut fleet) = DataHosts::without_nodes(1) else { return };
-    fleet.bed.hosts.programs.fill(Release::PREVIOUS.program());
+    // Release 0.4.0 was the last that did not record the contents of a backup.
+    fleet.bed.hosts.programs.fill(Release::Fifth.program());
     fleet.bed.start_fleet();
     let Some(storage) = Storage::directory(fleet.hosts()) else { return };
     let program = fleet.program("app", "#!/bin/sh\nexec sleep 600\n");

@@ -1,5 +1,6 @@
 //! Tests losing a host between `upgrade` and `update confirm`. Each blocked command recommends `recover`, which works.
 
+use postroad_core::level::Level;
 use postroad_test_support::{
     archives::program_of,
     datacenter::{
@@ -45,11 +46,16 @@ fn lost_hosts_are_replaced_at_format_levels_3_and_4_and_the_update_is_confirmed(
     let Some(datacenter) = Datacenter::start(4) else { return };
     datacenter.copy_to_laptop(&Release::Fourth.program(), "old");
     // An update cannot skip a minor version, and the last `upgrade` needs nodes that are still outdated.
-    datacenter.copy_to_laptop(&program_of("0.4.9"), "interim");
-    datacenter.run(LAPTOP, "strip old interim; chmod +x old interim");
+    let interim_versions = ["0.4.9", "0.5.9"];
+    for version in interim_versions {
+        datacenter.copy_to_laptop(&program_of(version), &format!("interim-{version}"));
+    }
+    datacenter.run(LAPTOP, "strip old interim-*; chmod +x old interim-*");
     datacenter.run(LAPTOP, &format!("{} {UNATTENDED}", SETUP.replacen("postroad", "./old", 1)));
     datacenter.run(LAPTOP, &format!("{} --yes --prove-after 0", ADD.replacen("postroad", "~/old", 1)));
-    datacenter.run(LAPTOP, "./interim upgrade --yes");
+    for version in interim_versions {
+        datacenter.run(LAPTOP, &format!("./interim-{version} upgrade --yes"));
+    }
     assert_level(&datacenter, 3);
     let list = datacenter.run(LAPTOP, "postroad node list");
     assert!(list.contains("postroad update confirm") && !list.contains("one day"), "{list}");
@@ -68,6 +74,6 @@ fn lost_hosts_are_replaced_at_format_levels_3_and_4_and_the_update_is_confirmed(
     assert_level(&datacenter, 4);
     println!("{}", datacenter.run(LAPTOP, "postroad upgrade --yes --skip par-1 2>&1"));
     datacenter.run(LAPTOP, "postroad update confirm --yes");
-    assert_level(&datacenter, 5);
+    assert_level(&datacenter, Level::NEWEST.0);
     until_served(&datacenter, Some("ams-1"), "version 1");
 }

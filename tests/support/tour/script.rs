@@ -27,18 +27,10 @@ pub fn section(name: &str) -> Vec<Step> {
 
 #[derive(Debug, Default)]
 pub struct Step {
-    /// Whether the step needs a feature that the first release does not have.
-    pub needs_second: bool,
+    /// The number of the first release that can run the step, starting at 1.
+    pub first_release: usize,
     /// Whether the step needs a feature that nodes of the second release do not have.
     pub is_lost_in_second: bool,
-    /// Whether the step needs the third release or later.
-    pub needs_third: bool,
-    /// Whether the step needs the fourth release or later.
-    pub needs_fourth: bool,
-    /// Whether the step needs the fifth release or later.
-    pub needs_fifth: bool,
-    /// Whether the step needs the sixth release or later.
-    pub needs_sixth: bool,
     pub node: String,
     pub line: String,
     /// A JSON pointer and the value to wait for. If no value is given, any value except null matches.
@@ -54,13 +46,13 @@ impl Step {
     fn parse(text: &str) -> Self {
         let mut parts = text.trim_start_matches(['+', '-', '*']).split(" | ");
         let (node, line) = parts.next().and_then(|first| first.split_once(": ")).unwrap_or_else(|| panic!("{text}"));
-        let needs_second = text.starts_with('+');
-        let mut step = Self { needs_second, node: node.to_owned(), line: line.to_owned(), ..Self::default() };
+        let first_release = match text.chars().take_while(|mark| *mark == '*').count() {
+            0 if text.starts_with('+') => 2,
+            0 => 1,
+            stars => stars + 2,
+        };
+        let mut step = Self { first_release, node: node.to_owned(), line: line.to_owned(), ..Self::default() };
         step.is_lost_in_second = text.starts_with('-');
-        step.needs_third = text.starts_with('*');
-        step.needs_fourth = text.starts_with("**");
-        step.needs_fifth = text.starts_with("***");
-        step.needs_sixth = text.starts_with("****");
         for part in parts {
             match part.split(' ').collect::<Vec<_>>()[..] {
                 ["until", pointer] => step.until = Some((pointer.to_owned(), None)),
