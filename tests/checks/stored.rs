@@ -1,5 +1,9 @@
-//! Tests that the files that earlier releases wrote next to a node's databases are still readable. The simulation tests
-//! cover the databases.
+//! Tests that the files that earlier releases wrote are still readable. The simulation tests start nodes from their
+//! databases. `tests/fixtures/README.md` describes the files.
+
+mod backups;
+mod contexts;
+mod states;
 
 use std::{
     fs,
@@ -24,19 +28,32 @@ fn entries(directory: &Path) -> impl Iterator<Item = PathBuf> + use<> {
     fs::read_dir(directory).unwrap().map(|entry| entry.unwrap().path())
 }
 
+fn fixtures() -> PathBuf {
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/fixtures")
+}
+
+/// The file with this name from each release that has it, in a stable order.
+fn files_named(name: &str) -> Vec<PathBuf> {
+    let mut files: Vec<_> = entries(&fixtures()).map(|release| release.join(name)).collect();
+    files.retain(|file| file.is_file());
+    files.sort();
+    assert!(!files.is_empty(), "no release has {name}");
+    files
+}
+
+fn unpack(archive: &Path, directory: &Path) {
+    let status = Command::new("tar").arg("-xzf").arg(archive).arg("-C").arg(directory).status();
+    assert!(status.unwrap().success(), "{}", archive.display());
+}
+
 /// The fixtures of each release, and its unpacked data directories.
 fn releases() -> Vec<(PathBuf, TempDir)> {
-    let unpack = |release: PathBuf| {
+    let unpacked = |archive: PathBuf| {
         let nodes = tempfile::tempdir().unwrap();
-        let mut tar = Command::new("tar");
-        tar.arg("-xzf").arg(release.join("nodes.tar.gz")).arg("-C").arg(nodes.path());
-        assert!(tar.status().unwrap().success(), "{}", release.display());
-        (release, nodes)
+        unpack(&archive, nodes.path());
+        (archive.parent().unwrap().to_owned(), nodes)
     };
-    let fixtures = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/fixtures");
-    let releases: Vec<_> = entries(&fixtures).filter(|path| path.is_dir()).map(unpack).collect();
-    assert!(!releases.is_empty());
-    releases
+    files_named("nodes.tar.gz").into_iter().map(unpacked).collect()
 }
 
 #[test]

@@ -41,6 +41,7 @@ mod reload_processes;
 mod reload_replicas;
 mod runbook;
 mod setup;
+mod stored;
 mod supervisor;
 mod systemd;
 mod update_commands;

@@ -19,6 +19,7 @@ struct Release {
 }
 
 const RELEASES: &[Release] = &[
+    Release { commit: "af87fb28", format: 5 },
     Release { commit: "154e8255", format: 4 },
     Release { commit: "982b678", format: 3 },
     Release { commit: "28d9111", format: 2 },

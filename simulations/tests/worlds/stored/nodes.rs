@@ -1,6 +1,6 @@
 //! Tests that nodes of this release start from the data directories of earlier releases.
 
-use std::{net::SocketAddr, sync::Arc, time::Duration};
+use std::{collections::BTreeSet, net::SocketAddr, sync::Arc, time::Duration};
 
 use postroad_actors::{identity::NodeIdentity, relays::StoredSetbacks, setup::SetupError, start::NodeHandle};
 use postroad_cluster::{
@@ -13,7 +13,8 @@ use postroad_cluster::{
     state::ClusterState,
     workload::{lease::voter::VoteRecord, spare::voter::SpareVotes},
 };
-use postroad_core::codec;
+use postroad_core::{codec, level::Level};
+use postroad_raft::StoppedMember;
 use postroad_runtime::inspect::ROWS_SECONDS;
 use postroad_simulations::{
     clock::WORLD_BEGINS,
@@ -223,6 +224,43 @@ fn a_control_node_starts_from_the_snapshot_of_its_state() {
         assert!(fleet.open(AMS).state.snapshot().unwrap().is_some(), "{release:?}");
         fleet.start([AMS]).await;
         state::assert_intact(&*fleet.state(AMS).await, release);
+    });
+}
+
+#[test]
+fn fleet_resumes_from_a_log_that_spans_several_format_levels() {
+    run(|| async {
+        let release = Release { commit: "af87fb28", format: 5 };
+        let mut stopped = Fleet::new(release, Duration::ZERO);
+        stopped.restore("upgraded", "ams-1", Role::Control);
+        let Databases { log, state: store, .. } = stopped.open(AMS);
+        let entries = log.entries(0, u64::MAX, usize::MAX).unwrap();
+        let levels: BTreeSet<u8> = entries.iter().map(|(_, bytes)| codec::level_of(bytes).0).collect();
+        assert!(levels.is_superset(&[1, 2, 3, 5].into()), "{levels:?}");
+
+        // This archive was made after the release's other fixtures.
+        let last_change = StoppedMember::read(NodeId(1), log, store).unwrap().state().time;
+        let later = Duration::from_millis(last_change.0 - release.facts().made_ms.cast_unsigned());
+        let mut fleet = Fleet::new(release, later + seconds(60));
+        for (name, role) in HOSTS {
+            fleet.restore("upgraded", name, role);
+        }
+        fleet.start(0..HOSTS.len()).await;
+        for control in [0, 1] {
+            let state = fleet.state(control).await;
+            state::assert_intact(&state, Release { commit: "ce361c7", format: 1 });
+            let secrets: Vec<_> = state.workloads.secrets.0.keys().map(Name::as_str).collect();
+            assert_eq!((state.level, secrets), (Level(5), vec!["level-2", "level-3", "level-5"]));
+        }
+        let available = "available".parse::<Name>().unwrap();
+        let is_running = || fleet.world.replicas.places(&available).len() == 1;
+        until("the workload with a secret of each level runs", seconds(90), is_running).await;
+        fleet.prove_link(SQL).await;
+
+        sleep(seconds(10)).await;
+        assert_eq!(fleet.node(AMS).service().unwrap().raise_level().await, Ok((Level(5), Level::NEWEST)));
+        fleet.world.link("new", &[WEB], 5005, DB, 6005).await.unwrap();
+        fleet.prove_link((5005, 6005)).await;
     });
 }
 

@@ -75,6 +75,19 @@ pub(super) fn assert_intact(state: &ClusterState, release: Release) {
     if release.format >= 4 {
         assert_backups_and_restores(state);
     }
+    if release.format >= 5 {
+        assert_verification_and_timelines(state);
+    }
+}
+
+fn assert_verification_and_timelines(state: &ClusterState) {
+    assert_eq!(state.workloads.backups.settings.as_ref().unwrap().target.verify_days, Some(7));
+    let backups = &state.workloads.workloads[&name("wiki")].backups;
+    assert!(backups.log.verification.passed.is_some(), "{backups:?}");
+    assert!(backups.baseline.is_some() && !backups.recorded.is_empty(), "{backups:?}");
+    // The restore and the move.
+    let timeline = &state.workloads.timelines[&name("wiki")];
+    assert!(timeline.entries.len() >= 2, "{timeline:?}");
 }
 
 fn assert_backups_and_restores(state: &ClusterState) {
