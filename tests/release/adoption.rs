@@ -129,7 +129,16 @@ fn launch(engine: &Engine, found: &Description, image: &str, epoch: u64) -> Resu
     let info = with_retries(|| block(client.info()))?;
     let name = names.replica(&replica);
     let labels = names.labels(&replica);
-    let setup = Setup { name, labels, epoch, gate: Some(&gate), plan: &plan, images: &images, info: &info };
+    let setup = Setup {
+        name,
+        labels,
+        epoch,
+        gate: Some(&gate),
+        plan: &plan,
+        images: &images,
+        unpacked: "".as_ref(),
+        info: &info,
+    };
     with_retries(|| block(create(&client, &tool(engine), &setup)))?;
     if found.is_project {
         return with_retries(|| block(compose::start(&client, &names, &setup)));

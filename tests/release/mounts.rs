@@ -133,8 +133,9 @@ fn adopted_project_keeps_data_through_updates_and_disable() {
     assert_eq!(inside(&env, "web", "echo $B $NO_PROXY"), "2 example.org");
 
     let other = write(&env, "other", &PROJECT.replace("web:1", "web:2").replace("db:1", "db:2"));
-    let updated = cli(&env, &format!("set shop {other}"));
-    assert!(updated.text.contains("other/conf differs from"), "{}", updated.text);
+    let stopped = cli(&env, &format!("set shop {other}")).failed(3, "MOUNT_KIND_REQUIRED");
+    assert!(stopped.contains("./conf (run), ./files (seed)"), "{stopped}");
+    let updated = cli(&env, &format!("set shop {other} --mount ./conf=data --mount ./files=data"));
     assert!(kinds(&updated.done()).contains(&"backup /wal data".to_owned()));
     assert_eq!(inside(&env, "web", READ), "files cache outside place shop shop");
     assert_eq!(inside(&env, "backup", "cat /db/mark; test -c /dev/spare; ! touch /db/new 2>/dev/null"), "db");
@@ -174,6 +175,7 @@ fn project_added_from_files_creates_mount_sources_once_and_reuses_them() {
     let filled = inside(&env, "web", "stat -c %u:%g /files/seed; md5sum </files/large");
     assert_eq!(filled, format!("33:34\n{}", engine.run("md5sum <first/files/large")));
     assert_eq!(engine.run("cat place/mark; docker ps --format {{.Ports}} | grep -c :8080"), "place\n1");
+    let second = format!("{second} --mount ./files=data");
     let flags = second.split(' ').collect::<Vec<_>>();
     let updated = env.hosts.command(0, &[&["workload", "set", "shop"], &flags[..]].concat()).output().unwrap();
     let output = String::from_utf8_lossy(&[updated.stdout, updated.stderr].concat()).into_owned();
@@ -181,6 +183,7 @@ fn project_added_from_files_creates_mount_sources_once_and_reuses_them() {
     assert_eq!(inside(&env, "web", READ), "files cache outside place first second", "only config should be deployed");
 
     remove(&env, "shop");
+    add(second.split(" --mount").next().unwrap(), "--on fra-1").failed(3, "MOUNT_KIND_REQUIRED");
     let again = add(&second, "--on fra-1");
     assert!(again.text.contains("the volume shop_cache already exists on fra-1"), "{}", again.text);
     again.done();

@@ -5,6 +5,7 @@ mod files_and_ports;
 mod inputs;
 mod life;
 mod like_compose;
+mod mounted_files;
 mod overlaps;
 mod plans;
 mod real_programs;

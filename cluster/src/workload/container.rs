@@ -16,6 +16,10 @@ pub mod preparation;
 /// The service name of a container that is not part of a Compose project.
 pub const ONLY_SERVICE: &str = "";
 
+/// The reference and platform of every file image.
+const FILES_REFERENCE: &str = "mounted-files";
+const FILES_PLATFORM: &str = "any";
+
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum ContainerKind {
@@ -70,6 +74,16 @@ pub struct ContainerSpec {
 }
 
 impl ContainerSpec {
+    /// Everything that a host must have to run these containers: the services' images, and the file images of mounts.
+    pub fn all_images(&self) -> impl Iterator<Item = &PinnedImage> {
+        self.images.values().chain(self.file_images())
+    }
+
+    /// The file images of the large `config` mounts.
+    pub fn file_images(&self) -> impl Iterator<Item = &PinnedImage> {
+        self.mounts.iter().filter_map(|mount| mount.image.as_ref())
+    }
+
     /// Whether both specs produce the same containers. Image names and the node that pinned them are ignored.
     #[must_use]
     pub fn runs_like(&self, other: &Self) -> bool {
@@ -100,7 +114,8 @@ impl ContainerSpec {
     pub fn bytes(&self) -> usize {
         let images: usize = self.images.iter().map(|(service, image)| service.len() + image.bytes()).sum();
         let words = self.mounts.iter().flat_map(Mount::texts).chain(self.mount_kinds.keys().map(String::as_str));
-        self.service.len() + images + words.map(str::len).sum::<usize>()
+        let files: usize = self.file_images().map(PinnedImage::bytes).sum();
+        self.service.len() + images + files + words.map(str::len).sum::<usize>()
     }
 }
 
@@ -121,6 +136,24 @@ pub struct PinnedImage {
 }
 
 impl PinnedImage {
+    /// Describes a file image, which holds the files of a large `config` mount. No container runs it.
+    #[must_use]
+    pub fn of_files(digest: String, size: u64) -> Self {
+        Self {
+            reference: FILES_REFERENCE.to_owned(),
+            digest,
+            upstream: None,
+            platform: FILES_PLATFORM.to_owned(),
+            size,
+        }
+    }
+
+    /// Whether this is a file image.
+    #[must_use]
+    pub fn is_files(&self) -> bool {
+        self.reference == FILES_REFERENCE && self.platform == FILES_PLATFORM && self.upstream.is_none()
+    }
+
     /// Whether a host with this platform may be able to get the image. Other platforms are available only from a
     /// registry (AV-7).
     #[must_use]

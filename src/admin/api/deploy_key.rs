@@ -150,11 +150,7 @@ impl ApiState {
             )
         } else if route == endpoint::WORKLOAD_PUSH.pattern {
             let image = call.read(endpoint::WORKLOAD_PUSH)?.image;
-            if !current
-                .containers
-                .as_ref()
-                .is_some_and(|containers| rules::is_version_of_own(&image.reference, containers))
-            {
+            if !current.containers.as_ref().is_some_and(|containers| rules::may_push(&image, containers)) {
                 return Err(refusal(key, &format!("may only push versions of the images of {name}"), OPERATOR_HINT));
             }
             (current.clone(), format!("push {} for {name}", image.reference))

@@ -40,6 +40,7 @@ mod backups;
 mod comparison;
 mod data;
 mod immovable;
+mod refilled;
 mod rehearsal;
 mod restore;
 mod root_user;
@@ -194,7 +195,11 @@ impl ApiState {
             let hint = format!("List its revisions: postroad workload history {name}");
             return Err(Refusal::new(code::WORKLOAD_NO_PROVEN_REVISION, message, hint).into());
         };
-        self.change_workload(call, WorkloadAction::Rollback { name: name.clone(), revision }, name).await
+        let warning = self.refilled_files_warning(&state, record, revision).await;
+        Ok(self
+            .change_workload(call, WorkloadAction::Rollback { name: name.clone(), revision }, name)
+            .await?
+            .warn(warning))
     }
 
     async fn workload_add(&self, call: &ApiRequest) -> ApiResult {
@@ -225,7 +230,7 @@ impl ApiState {
     /// take that for a rollback, and restore the files from before the first update.
     async fn check_no_deployed_files(&self, state: &ClusterState, record: &WorkloadRecord) -> Result<(), Failure> {
         let stored = self.stored_definition(state, record).await;
-        if stored.is_some_and(|stored| comparison::has_deployed_files(stored.expose())) {
+        if stored.is_some_and(|stored| !comparison::deployed_files(stored.expose()).is_empty()) {
             let message = "this command is too old, and would revert the files that were deployed to relative mounts";
             return Err(Failure::refused("COMMAND_TOO_OLD", message).hint("Use the same release as the node"));
         }

@@ -340,7 +340,7 @@ pub(super) fn adopt(
     }
     let mut draft = found.draft(context, name, flags)?;
     let node = found.host.node.clone();
-    mounts::store_configs(context, &mut found.description, &draft, None, Some(&node))?;
+    mounts::store_configs(context, &mut found.description, &mut draft, None, Some(&node))?;
     let kinds = draft.spec.containers.as_ref().map_or_default(|containers| containers.mount_kinds.clone());
     let description = &found.description;
     let containers = found.containers(name, &kinds)?;
@@ -385,7 +385,7 @@ pub(super) fn adopt(
     draft.warnings.extend_from_slice(&found.warnings);
     draft.warn_of_default_mode(flags);
     draft.original = Some(found.original());
-    mounts::resolve(context, &mut draft, None, None, true)?;
+    mounts::resolve(context, &mut draft, None, None)?;
     draft.settle_failover(flags, None);
     super::check::forwarded::warn(&context.client()?, &mut draft, None)?;
     mounts::create_sources(context, &mut draft, true)?;

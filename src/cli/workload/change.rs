@@ -130,6 +130,7 @@ pub(super) fn set(
     // rollout. They come earlier if the user may have to confirm something, or if files are prepared on a node.
     let is_printed_early = update.warning.is_some()
         || draft.mounts.node.is_some()
+        || !update.removed_files.is_empty()
         || !draft.mounts.changed.is_empty()
         || ((adds_standby || flags.has("url")) && !yes && passphrase::is_interactive());
     if is_printed_early {
@@ -138,9 +139,6 @@ pub(super) fn set(
     // Only ask interactively, because scripts have always been allowed to omit a file.
     if update.warning.is_some() && passphrase::is_interactive() {
         confirm(yes, "the workload will lose the settings from the omitted Compose files")?;
-    }
-    if !update.removed_files.is_empty() && passphrase::is_interactive() {
-        confirm(yes, &update.removed_files.join("\n"))?;
     }
     if adds_standby {
         let spec = &draft.spec.clone();
@@ -348,16 +346,17 @@ pub(super) fn rollback(
     // Only ask interactively, because a script must not block. The result includes a warning in both cases.
     let may_ask = !yes && passphrase::is_interactive();
     let revision = if may_ask { confirm_rollback(context, name, revision)? } else { revision };
-    let response = context.change(Wanted::Revision(name, revision))?;
+    let mut response = context.change(Wanted::Revision(name, revision))?;
     let workload: Workload = read(&response)?;
     let warning = secrets::outdated_warning(context, &workload);
+    let accepted_warnings = std::mem::take(&mut response.warnings);
     let subject = Subject::rollback(workload.entry.unwrap_or(workload.as_of));
     let followed = Follower::new(context, following).follow(response.clone(), subject)?;
     let mut output = followed.map_or_else(|| result_without_wait(response, Outcome::Done), Ok)?;
     if output.exit.is_none() && workload.rollouts.last().is_some_and(|last| last.has_failed && last.is_dismissed) {
         output.human.push_str("\nThe failure is acknowledged, and its alert is cleared");
     }
-    Ok(output.warn(warning))
+    Ok(output.warn(accepted_warnings).warn(warning))
 }
 
 /// Asks for confirmation if a rollback switches to different data or to a previous value of a secret. Returns the

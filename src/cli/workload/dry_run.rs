@@ -91,9 +91,7 @@ fn check_storage(context: &Context, draft: &mut Draft) -> Result<Vec<String>, Fa
     let settled = &draft.mounts;
     mounts::ports::require_free(&context.client()?, &draft.name, settled)?;
     let moved = settled.changed.iter().map(|change| format!("! {change}; the old data is kept, but not copied"));
-    let refilled =
-        settled.refills.iter().map(|refill| format!("~ the changed files are deployed to {}", refill.source));
-    let lines = moved.chain(refilled).collect();
+    let lines = moved.collect();
     draft.is_preview = true;
     mounts::create_sources(context, draft, true)?;
     Ok(lines)

@@ -125,7 +125,7 @@ pub(super) fn resolve(
     }
     // Resolving the mounts consumes the description.
     let volume_options = draft.described.as_ref().map(outdated::volume_options);
-    mounts::resolve(context, draft, before, choice.as_ref(), yes)?;
+    mounts::resolve(context, draft, before, choice.as_ref())?;
     if let Some((before, volume_options)) = before.zip(volume_options) {
         outdated::check_networks(&client, draft, before)?;
         outdated::warn_of_volumes(&client, draft, before, &volume_options);

@@ -1,11 +1,13 @@
-//! The mount handling that needs local files or the workload's node: storing files in the definition, reading the
+//! The mount handling that needs local files or the workload's node: adding files to the revision, reading the
 //! volumes that images declare, and creating mount sources before the workload refers to them.
 
 mod afar;
+mod config;
 mod image_volumes;
 mod labels;
 pub(super) mod ports;
-mod refill;
+mod removals;
+mod seeds;
 
 use std::{
     io::{self, BufWriter, Write},
@@ -16,7 +18,7 @@ use data_encoding::BASE64;
 use postroad_api::{
     Failure,
     types::{
-        Description, Obstacle, Task, Workload,
+        Task, Workload,
         storage::{SourceState, StorageTask, Writer},
     },
 };
@@ -45,11 +47,12 @@ use postroad_cluster::{
 };
 use postroad_host::output::progress::ProgressOutput;
 use postroad_services::workload::docker::{
-    definition::{host_uses, published, with_files},
+    definition::{host_uses, published},
     mounts::archive,
 };
 use serde::de::DeserializeOwned;
 
+pub(super) use self::config::store_configs;
 use super::place::{HostCandidates, inherited_owner, is_remote};
 use crate::cli::{Context, confirm};
 
@@ -68,66 +71,13 @@ fn containers(workload: Option<&Workload>) -> Option<&ContainerSpec> {
     workload?.spec.containers.as_ref()
 }
 
-/// Stores the files of `config` mounts in the definition. For an adoption, `host` is the node to read them from.
-/// Otherwise they are read locally.
-pub(super) fn store_configs(
-    context: &Context,
-    description: &mut Description,
-    draft: &Draft,
-    before: Option<&Workload>,
-    host: Option<&str>,
-) -> Result<(), Failure> {
-    let Some(spec) = &draft.spec.containers else { return Ok(()) };
-    let Some(definition) = &mut description.definition else { return Ok(()) };
-    let all = description.mounted.mounts.clone();
-    let before = containers(before).map_or(&[][..], |containers| &containers.mounts);
-    for requested in &mut description.mounted.mounts {
-        let Some(is_required) = mounts::is_config(requested, &all, before, &spec.mount_kinds) else { continue };
-        let mount = &requested.mount;
-        let path = Path::new(&requested.mount.source);
-        // An empty directory is meant to be filled later, so it is not configuration.
-        if !is_required && path.read_dir().is_ok_and(|mut entries| entries.next().is_none()) {
-            continue;
-        }
-        let packed = match host {
-            Some(node) => {
-                let task = StorageTask::Read { path: mount.source.clone() };
-                run_storage_task(&context.client()?, node, task).map_err(|failure| failure.message)
-            }
-            None => archive::for_definition(path).map_err(|error| error.to_string()),
-        };
-        let too_large = || "its files are too large for the definition".to_owned();
-        match packed.and_then(|packed| with_files(definition, &packed).ok_or_else(too_large)) {
-            Ok((larger, digest)) => {
-                *definition = larger;
-                requested.mount.kind = MountKind::Config;
-                requested.mount.source = digest;
-            }
-            Err(why) if is_required => {
-                let message = format!("{} cannot be stored as config: {why}", mount.name);
-                let hint = format!("Fix the cause, or keep the files on the node with --mount {}=data", mount.name);
-                return Err(Failure::refused("WORKLOAD_INVALID", printable(&message)).hint(printable(&hint)));
-            }
-            Err(why) if host.is_none() && (path.is_dir() || path.is_file()) => description.warnings.push(Obstacle {
-                code: "COMPOSE_WARNING".to_owned(),
-                message: format!("{} is read-only, but is treated as data, because {why}", mount.name),
-                hint: "Updates do not deploy edits to large data mounts, so build the files into the image".to_owned(),
-            }),
-            Err(_) => {}
-        }
-    }
-    Ok(())
-}
-
 /// Resolves a draft's mounts, after its definition and images are set. With a `choice`, it also picks the node that the
-/// mounts need. Nothing is created yet. Without `yes`, an interactive user is asked whether to overwrite files on the
-/// node.
+/// mounts need. Nothing is created yet.
 pub(super) fn resolve(
     context: &Context,
     draft: &mut Draft,
     before: Option<&Workload>,
     choice: Option<&HostCandidates>,
-    yes: bool,
 ) -> Result<(), Failure> {
     let Some(mut spec) = draft.spec.containers.clone() else { return Ok(()) };
     let earlier = containers(before).cloned().unwrap_or_default();
@@ -230,7 +180,7 @@ pub(super) fn resolve(
         return Err(anchor.holds(&name).into());
     }
     if let (Some(node), Some(definition)) = (&node, &mut definition) {
-        refill::KeptSources { client: &client, node, workload: &name, yes }.plan(&mut settled, definition)?;
+        seeds::check(&client, node, draft, &settled, definition)?;
     }
     if let Some(definition) = definition.filter(|definition| Some(definition) != described_as) {
         draft.redefine(&client, &definition, containers(before))?;
@@ -265,13 +215,17 @@ pub(super) fn check_anchor(draft: &Draft, containers: &ContainerSpec) -> Result<
     Ok(anchor.check(&draft.name, spec.on.len(), spec.policy.replicas, has_slots)?)
 }
 
-/// Asks for confirmation if a mount's source changes, then has the node create the new sources. Existing sources are
-/// only touched to deploy changed files. For a preview, this only checks for obstacles.
+/// Asks for confirmation if a mount's source changes or loses files, then uploads file images and has the node create
+/// the new sources. Existing sources are never touched. For a preview, this only checks for obstacles.
 pub(super) fn create_sources(context: &Context, draft: &mut Draft, yes: bool) -> Result<(), Failure> {
     let settled = std::mem::take(&mut draft.mounts);
     if !settled.changed.is_empty() {
         let what = format!("{}. The old data remains on the node, but is not copied", settled.changed.join("; "));
         confirm(yes, &printable(&what))?;
+    }
+    if !draft.is_preview {
+        removals::require_consent(&draft.config_files, yes)?;
+        config::upload(context, draft)?;
     }
     // Without a node, all sources are `host` mounts, which each node checks during its preparation.
     let Some(node) = &settled.node else { return Ok(()) };
@@ -306,10 +260,6 @@ pub(super) fn create_sources(context: &Context, draft: &mut Draft, yes: bool) ->
     }
     for new in required.into_iter().chain(others) {
         draft.warnings.extend(provider.create_source(new)?.map(|note| printable(&note).into_owned()));
-    }
-    for refill in settled.refills.iter().filter(|_| !draft.is_preview) {
-        provider.progress.line(printable(&format!("deploying the changed files to {} on {node}", refill.source)));
-        provider.run_task::<()>(refill::task(&draft.name, refill))?;
     }
     Ok(())
 }
@@ -420,8 +370,7 @@ impl Provider<'_> {
             self.made.push(mount.source.clone());
             if is_filled && !afar::is_empty(Path::new(&new.local)) && is_remote(self.client) {
                 return Ok(Some(format!(
-                    "{} was copied from this machine to {} on {node}. The two are not kept in sync: an update copies \
-                     only small files, and only while the node's copy is unmodified",
+                    "{} was copied from this machine to {} on {node}. That copy is data, so updates do not change it",
                     mount.name, mount.source
                 )));
             }

@@ -146,6 +146,11 @@ impl<'a> Push<'a> {
         Ok(push)
     }
 
+    /// Prepares the upload of one image that did not come from the local engine.
+    pub(super) fn of(context: &'a Context, workload: &Name, exported: Exported) -> Self {
+        Self { context, workload: workload.clone(), exported: vec![exported], sent: Vec::new() }
+    }
+
     pub(super) fn images(&self) -> Vec<PinnedImage> {
         self.exported.iter().map(|exported| exported.image.clone()).collect()
     }

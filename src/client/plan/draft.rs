@@ -1,6 +1,6 @@
 //! Builds a workload's desired spec (the draft) by merging flags or a file with the current spec.
 
-use std::collections::BTreeSet;
+use std::{collections::BTreeSet, path::PathBuf};
 
 use postroad_api::{
     Failure, Output,
@@ -8,7 +8,11 @@ use postroad_api::{
 };
 use postroad_cluster::{
     id::Name,
-    workload::{Mode, container::original::Original, record::FailoverSpeed},
+    workload::{
+        Mode,
+        container::{PinnedImage, original::Original},
+        record::FailoverSpeed,
+    },
 };
 use serde_json::{Map, Value};
 
@@ -36,6 +40,7 @@ pub struct Draft {
     /// The resolved mounts, and what must be prepared for them before the draft is sent.
     #[doc(hidden)]
     pub mounts: Settled,
+    pub config_files: ConfigFiles,
     /// The references of the locally built images to push.
     #[doc(hidden)]
     pub built_images: BTreeSet<String>,
@@ -55,6 +60,25 @@ pub struct Draft {
     /// Preparatory work that was done, as JSON fields and text lines for the command's output.
     #[doc(hidden)]
     pub done: Done,
+}
+
+/// What must be confirmed and uploaded for the `config` mounts before a draft is sent.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct ConfigFiles {
+    pub large: Vec<LargeMount>,
+    /// One line per mount that loses files.
+    pub removed: Vec<String>,
+    /// The removed files that Git ignores, and that may therefore be missing only from this checkout.
+    pub ignored: BTreeSet<String>,
+}
+
+/// The local files of a `config` mount that is too large for the definition.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct LargeMount {
+    pub local: PathBuf,
+    /// The environment files and repositories to include, relative to `local`.
+    pub included: BTreeSet<PathBuf>,
+    pub image: PinnedImage,
 }
 
 #[doc(hidden)]
@@ -85,6 +109,7 @@ impl Draft {
             findings: Vec::new(),
             described: None,
             mounts: Settled::default(),
+            config_files: ConfigFiles::default(),
             built_images: BTreeSet::new(),
             kept_images: BTreeSet::new(),
             is_declared: false,

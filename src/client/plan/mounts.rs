@@ -57,22 +57,10 @@ pub struct Settled {
     /// The changes that disconnect a service from its data, and therefore need confirmation.
     pub changed: Vec<String>,
     pub warnings: Vec<String>,
-    /// The existing sources that receive changed files.
-    pub refills: Vec<Refill>,
     /// The addresses that must be free on the node. The flag is true for UDP.
     pub ports: Vec<(SocketAddr, bool)>,
     /// The warning about ports that the node's ingress uses. It is also the draft's first warning.
     pub port_warning: Option<String>,
-}
-
-/// Local files that an update deploys into the node's copy of a relative bind mount.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Refill {
-    pub source: String,
-    /// The files as a compressed archive.
-    pub base64: String,
-    /// Whether the operator agreed to overwrite changes that were made on the node.
-    pub is_forced: bool,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]

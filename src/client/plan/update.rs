@@ -15,11 +15,8 @@ use postroad_api::{
 };
 use postroad_cluster::{
     id::Name,
-    printable::{printable, some},
-    workload::{
-        WorkloadKind,
-        container::{ContainerSpec, mount::Mount},
-    },
+    printable::printable,
+    workload::{WorkloadKind, container::ContainerSpec},
 };
 use postroad_core::collect::Collect;
 
@@ -111,7 +108,7 @@ impl Update {
         }
         let differences: Vec<Difference> = differences.into_iter().collect();
         let warning = missing_files_warning(&origin.files, files, &differences);
-        let removed_files = removed_files(&before.mounts, mounts, &compared.mounted_files);
+        let removed_files = draft.config_files.removed.clone();
         Ok(Self { warning, differences, kept: kept_images(draft), image_changes, removed_files, ..Self::default() })
     }
 
@@ -202,26 +199,6 @@ fn kept_images(draft: &Draft) -> Vec<String> {
         lines.push(printable(&format!("{service} keeps its current image of {reference}. {how}")).into_owned());
     }
     lines
-}
-
-/// Warns about each `config` mount that loses files, as it does when a checkout is missing a Git-ignored key.
-/// `archives` lists the files of each mount source. It is empty if the control node runs an older release.
-fn removed_files(before: &[Mount], after: &[Mount], archives: &BTreeMap<String, BTreeSet<String>>) -> Vec<String> {
-    let mut warnings = Vec::new();
-    for mount in after {
-        let Some(earlier) = before.iter().find(|earlier| earlier.place() == mount.place()) else { continue };
-        let Some((old, new)) = archives.get(&earlier.source).zip(archives.get(&mount.source)) else { continue };
-        let removed = some(old.difference(new));
-        if !removed.is_empty() {
-            let warning = format!(
-                "this update removes files from {} that are missing in {}: {removed}",
-                mount.place(),
-                mount.name
-            );
-            warnings.push(printable(&warning).into_owned());
-        }
-    }
-    warnings
 }
 
 fn describe_difference(Difference { service, key, .. }: &Difference) -> String {

@@ -16,6 +16,15 @@ pub(crate) const NOT_WALKED: &[(&str, &[&str])] = &[
         ],
     ),
     (
+        "deploy_stops_for_edits_to_a_data_mount_until_its_kind_is_declared in tests/release/projects/mounted_files.rs",
+        &["MOUNT_KIND_REQUIRED"],
+    ),
+    (
+        "files_that_a_fresh_clone_does_not_have_are_not_dropped_without_consent in \
+         tests/release/projects/mounted_files.rs",
+        &["MOUNT_FILES_MISSING"],
+    ),
+    (
         "failed_rollout_is_reported_until_operator_accepts_it in tests/e2e/deploys.rs",
         &["WORKLOAD_NO_PROVEN_REVISION", "WORKLOAD_REVISION_UNKNOWN"],
     ),

@@ -296,13 +296,15 @@ fn scripts_for_0_5_0_work_after_an_upgrade() {
 
 #[test]
 fn release_0_3_0_does_not_revert_files_that_a_later_release_deployed() {
-    let Some(mut fleet) = Fleet::start(Release::Fourth, Release::This) else { return };
+    let Some(mut fleet) = Fleet::start(Release::Fourth, Release::Sixth) else { return };
     let source = "site --compose DIR/fleet/workloads/site/compose.yaml";
     fleet.write_project("site", "services: { web: { image: 'web:1', volumes: ['./pages:/pages'] } }");
     fleet.write("fleet/workloads/site/pages/index", "first");
     fleet.run_earlier(&format!("workload add {source} --on ams-1 --prove-after 0"));
     fleet.write("fleet/workloads/site/pages/index", "second");
-    fleet.run(Release::This, &format!("workload set {source} --yes")).done();
+    fleet.run(Release::Sixth, &format!("workload set {source} --yes")).done();
+    fleet.upgrade();
+    fleet.env.hosts.until(0, "workload show site", |site| site["status"]["state"] == "running");
 
     fleet.run(Release::Fourth, &format!("workload set {source}")).failed(3, "COMMAND_TOO_OLD");
     fleet.run_earlier("workload set site --env STEP=2");

@@ -147,67 +147,6 @@ fn a_project_on_the_hosts_network_can_be_updated_and_can_leave_that_network() {
 }
 
 #[test]
-fn a_writable_file_is_deployed_and_rolled_back_until_the_host_changes_its_copy() {
-    let Some(env) = new_env() else { return };
-    let engine = env.engine(0);
-    let command = "[sh, -c, 'cp /conf /loaded; grep -v bad /conf && exec httpd -f -p 80 -h /www']";
-    let files = project(&env, &format!("volumes: ['./nginx.conf:/conf'], stop_grace_period: 1s, command: {command}"));
-    write(&env, "nginx.conf", "one");
-    workload(&env, &format!("add shop {files} {SERVED}")).done();
-    let database = engine.inspect("shop-db-1")["Id"].clone();
-    let deploy = |content: &str| {
-        write(&env, "nginx.conf", content);
-        let output = workload(&env, &format!("set shop {files} --yes"));
-        let has_warned = output.text.contains("nginx.conf differs from");
-        assert!(!output.text.contains("=config"), "that would hide the live data: {}", output.text);
-        let revision = output.done()["status"]["revision"].as_u64().unwrap();
-        (engine.run("docker exec shop-web-1 cat /loaded /conf"), revision, has_warned)
-    };
-    assert_eq!(deploy("one"), ("oneone".to_owned(), 1, false));
-    assert_eq!(deploy("two"), ("twotwo".to_owned(), 2, false));
-    assert_eq!(deploy("two"), ("twotwo".to_owned(), 2, false));
-    write(&env, "nginx.conf", "bad");
-    let output = workload(&env, &format!("set shop {files} --yes"));
-    assert_eq!(output.json["data"]["rollout"]["state"], "rolled-back", "{}", output.text);
-    assert_eq!(engine.run("docker exec shop-web-1 cat /loaded /conf"), "twotwo");
-    engine.run("docker exec shop-web-1 sh -c 'echo own >/conf'");
-    assert_eq!(deploy("three"), ("twoown".to_owned(), 2, true));
-    assert_eq!(engine.inspect("shop-db-1")["Id"], database);
-}
-
-#[test]
-fn every_rollback_restores_deployed_files_and_keeps_what_the_program_wrote() {
-    let Some(env) = new_env() else { return };
-    let engine = env.engine(0);
-    let command = "[sh, -c, 'grep -v one /site/index && echo own >/site/cache; grep -v bad /site/index && exec httpd \
-                   -f -p 80 -h /www']";
-    let files = project(&env, &format!("volumes: ['./site:/site'], stop_grace_period: 1s, command: {command}"));
-    fs::create_dir_all(env.hosts.path("shop/site")).unwrap();
-    write(&env, "site/index", "one");
-    workload(&env, &format!("add shop {files} {SERVED}")).done();
-    let contents = || engine.run("docker exec shop-web-1 sh -c 'cat /site/index /site/cache 2>/dev/null; true'");
-    let deploy = |content: &str, flags: &str| {
-        write(&env, "site/index", content);
-        workload(&env, &format!("set shop {files} {flags}"))
-    };
-
-    let output = deploy("two", "--yes");
-    assert_eq!(contents(), "twoown", "{}", output.text);
-    workload(&env, "rollback shop --yes").done();
-    assert_eq!(contents(), "oneown");
-
-    engine.run("docker exec shop-web-1 rm /site/cache");
-    let output = deploy("bad", "--yes");
-    assert_eq!(output.json["data"]["rollout"]["state"], "rolled-back", "{}", output.text);
-    assert_eq!(contents(), "oneown");
-
-    engine.run("docker exec shop-web-1 rm /site/cache");
-    let output = deploy("three", "--yes --before-rollout false");
-    assert_eq!(output.json["data"]["rollout"]["state"], "rolled-back", "{}", output.text);
-    env.eventually("the files of the running revision are back", || contents() == "one");
-}
-
-#[test]
 fn mail_server_loses_only_ingress_port_and_that_warning_comes_first() {
     let Some(env) = new_env() else { return };
     let files = project(&env, "ports: ['25:25', '993:993', '80:80'], volumes: ['./mail:/mail:z', './keys:/keys:Z']");

@@ -76,35 +76,6 @@ fn renamed_database_keeps_its_image() {
 }
 
 #[test]
-fn deploy_from_a_fresh_clone_keeps_data_files_and_lists_removed_config_files() {
-    let Some(env) = new_env() else { return };
-    let files = project(&env, "volumes: ['./keys:/keys', './certs:/certs:ro']");
-    write(&env, "keys/.gitkeep", "");
-    write(&env, "certs/.gitkeep", "");
-    let key = write(&env, "keys/signing.key", "key");
-    let certificate = write(&env, "certs/site/tls.pem", "certificate");
-    workload(&env, &format!("add shop {files} {SERVED}")).done();
-    let keys = || env.engine(0).run("docker exec shop-web-1 ls /keys");
-
-    fs::remove_file(key).unwrap();
-    fs::remove_file(certificate).unwrap();
-    let updated = workload(&env, &format!("set shop {files} --yes"));
-    assert_eq!(keys(), "signing.key", "{}", updated.text);
-    assert_succeeds_with(&updated, "keys (signing.key). This update keeps them on the node");
-    assert_succeeds_with(&updated, "from /certs of web that are missing in ./certs: site/tls.pem");
-
-    // The missing file does not hold back other changes.
-    write(&env, "keys/second.key", "key");
-    workload(&env, &format!("set shop {files} --yes")).done();
-    assert_eq!(keys(), "second.key\nsigning.key");
-    write(&env, "keys/second.key", "rotated");
-    let revision = || workload(&env, &format!("set shop {files} --yes")).done()["status"]["revision"].clone();
-    let rotated = revision();
-    assert_eq!(env.engine(0).run("docker exec shop-web-1 cat /keys/second.key /keys/signing.key"), "rotatedkey");
-    assert_eq!(revision(), rotated, "unchanged files should not start a rollout");
-}
-
-#[test]
 fn a_ulimit_of_zero_is_applied() {
     let Some(env) = new_env() else { return };
     let files = project(&env, "ulimits: { core: 0, msgqueue: { soft: 0, hard: 100 } }");
@@ -131,10 +102,7 @@ fn advice_for_a_directory_can_be_followed() {
     let files = project(&env, "volumes: ['./dist:/dist:ro']");
     write(&env, "dist/bundle.js", &"a".repeat(2 << 20));
     write(&env, "dist/index.html", "one");
-    let added = workload(&env, &format!("add shop {files} {SERVED}"));
-    assert_succeeds_with(&added, "./dist is read-only, but is treated as data");
-    write(&env, "dist/index.html", "two");
-    assert_succeeds_with(&workload(&env, &format!("set shop {files}")), "manually, or build them into the image");
+    workload(&env, &format!("add shop {files} {SERVED}")).done();
 
     let text = "services: { web: { image: 'web:1', configs: [site] } }\nconfigs: { site: { file: ./dist } }";
     write(&env, "compose.yaml", text);

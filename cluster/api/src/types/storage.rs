@@ -52,7 +52,7 @@ pub enum SourceState {
     Present,
 }
 
-/// An operation on volumes, files or images that a host performs for a command. Only `Refill` deletes or overwrites
+/// An operation on volumes, files or images that a host performs for a command. No operation deletes or overwrites
 /// anything.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case", deny_unknown_fields)]
@@ -85,9 +85,7 @@ pub enum StorageTask {
     /// The result is a `Filling`, or null if the path is missing or outside the workload's directory.
     #[doc(hidden)]
     Filling { workload: Name, path: String },
-    /// Replaces the files at a path under the workload's directory with those of a compressed archive. Unless it is
-    /// forced, it fails if the files have changed since the last `Place` or `Refill`. A forced refill deletes nothing.
-    #[doc(hidden)]
+    /// Always rejected. The CLI of release 0.5.0 sends it to overwrite the files of a `data` mount.
     Refill { workload: Name, path: String, base64: String, is_forced: bool },
     /// The result lists each address that the workload could not publish, with the reason. The flag is `true` for UDP.
     #[doc(hidden)]
@@ -95,31 +93,24 @@ pub enum StorageTask {
     /// The result is whether the engine confines containers with SELinux.
     #[doc(hidden)]
     HasSelinux,
+    /// The result is the Base64-encoded part of a file image's list of names that starts at this byte offset. It is
+    /// empty at the end of the list, and null if the host does not have the image.
+    FileNames { image: PinnedImage, offset: u64 },
 }
 
-/// The fingerprints of a host's copy of a relative bind mount. A copy with many or large files has no fingerprints.
-#[doc(hidden)]
+/// Describes a host's copy of a relative bind mount.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Filling {
     pub is_directory: bool,
-    /// The fingerprint of the current files.
+    /// The fingerprint of the current files, if they are small.
     pub present: Option<String>,
-    /// The fingerprint of the files that a command last placed there. Release 0.3.0 did not record it.
+    /// The fingerprint of the files that the mount was seeded with. Earlier releases recorded it only for small files.
     pub placed: Option<String>,
-    /// The same as `placed`, if that command was an update.
+    /// The same as `placed`, if release 0.4.0 or 0.5.0 wrote those files during an update.
     pub updated: Option<String>,
-    /// The SHA-256 digest of each file, by relative path. An unforced refill deletes these files unless its archive has
-    /// them. Empty for a modified copy. Release 0.4.0 did not report them.
-    pub files: BTreeMap<String, String>,
-}
-
-impl Filling {
-    /// Returns whether the files on the host are exactly those that a command last placed there.
-    #[must_use]
-    pub fn is_untouched(&self) -> bool {
-        self.placed.is_some() && self.placed == self.present
-    }
+    /// The number of files and symlinks, or `u32::MAX` if they exceed the size limit of a seed.
+    pub file_count: u32,
 }
 
 /// A request to measure the data of a workload, or of containers that are about to become a workload.

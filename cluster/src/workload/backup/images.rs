@@ -1,6 +1,9 @@
 //! Backups of a workload without data. They contain only the images that cannot be pulled from a registry.
 
-use crate::{id::NodeId, workload::record::WorkloadRecord};
+use crate::{
+    id::NodeId,
+    workload::{container::ContainerSpec, record::WorkloadRecord},
+};
 
 impl WorkloadRecord {
     /// Whether the workload has something that only a backup can recover: data, or an image that cannot be pulled from
@@ -13,8 +16,7 @@ impl WorkloadRecord {
 
     fn has_own_image(&self) -> bool {
         let programs = self.programs_in_use().chain([&self.spec.program]);
-        let mut images =
-            programs.filter_map(|program| program.containers.as_ref()).flat_map(|spec| spec.images.values());
+        let mut images = programs.filter_map(|program| program.containers.as_ref()).flat_map(ContainerSpec::all_images);
         images.any(|image| image.upstream.is_none())
     }
 

@@ -7,7 +7,7 @@
 use postroad_core::codec::Since;
 use serde::{Deserialize, Serialize};
 
-use super::{ContainerSpec, is_engine_name};
+use super::{ContainerSpec, PinnedImage, is_engine_name};
 use crate::{
     id::Name,
     printable::{cleaned, printable},
@@ -27,7 +27,7 @@ pub enum MountKind {
     /// Persistent data. It stays on its node, and the workload stays with it.
     #[default]
     Data,
-    /// Configuration files, which are stored as part of the definition.
+    /// Read-only files that belong to the revision. Small ones are stored in the definition, and others in a file image.
     Config,
     /// Temporary data. Each replica gets a new volume, which is removed with the replica.
     Scratch,
@@ -89,6 +89,9 @@ pub struct Mount {
     #[doc(hidden)]
     #[serde(default, with = "Since::<4>")]
     pub selinux: String,
+    /// The file image of a `config` mount that is too large for the definition.
+    #[serde(default, with = "Since::<6>")]
+    pub image: Option<PinnedImage>,
 }
 
 /// A host resource, other than a mount, that a replica uses.
@@ -160,8 +163,14 @@ impl Mount {
             && (self.service.is_empty() || is_engine_name(&self.service))
             && is_path(&self.target)
             && if has_path { is_path(&self.source) } else { is_name(&self.source) }
+            && self.image.as_ref().is_none_or(|image| self.is_stored_in(image))
             && PROPAGATIONS.contains(&self.propagation.as_str())
             && ["", "z", "Z"].contains(&self.selinux.as_str())
+    }
+
+    fn is_stored_in(&self, image: &PinnedImage) -> bool {
+        let is_source = image.digest.strip_prefix("sha256:") == Some(&self.source);
+        self.kind == MountKind::Config && is_source && image.is_files() && image.is_valid()
     }
 
     pub(super) fn texts(&self) -> [&str; 6] {

@@ -129,7 +129,7 @@ impl WorkloadRecord {
         Some(PreparationView {
             added: self.added,
             revisions: needed.map(|(number, program)| (number, program.clone())).collect_map(),
-            images: containers.flat_map(|spec| spec.images.values().cloned()).collect_set(),
+            images: containers.flat_map(|spec| spec.all_images().cloned()).collect_set(),
         })
     }
 }

@@ -22,8 +22,13 @@ const PUBLIC_FILES: [&str; 2] = ["/etc/localtime", "/etc/timezone"];
 
 /// Whether this is a tag or digest of one of the workload's images. Any other name would let a key run, and therefore
 /// read, another workload's private image.
-pub(super) fn is_version_of_own(reference: &str, containers: &ContainerSpec) -> bool {
+fn is_version_of_own(reference: &str, containers: &ContainerSpec) -> bool {
     PinnedImage::is_reference(reference) && containers.images.values().any(|own| own.has_repository_of(reference))
+}
+
+/// Whether a key may push this image. It may push a mount's current files again, but no other files.
+pub(super) fn may_push(image: &PinnedImage, containers: &ContainerSpec) -> bool {
+    is_version_of_own(&image.reference, containers) || containers.file_images().any(|own| own == image)
 }
 
 /// Whether a deploy of this workload needs the task.
@@ -40,10 +45,10 @@ pub(super) fn serves_deploy(task: &Task, name: &Name, containers: &ContainerSpec
             containers.mounts.iter().any(|mount| mount.is_relative() && mount.source == *path)
                 && digests.keys().all(|name| stays_within_directory(name))
         }
-        // This grants no extra access, because an image that the key deploys could write to the mount anyway.
-        Task::Storage(StorageTask::Filling { workload, path } | StorageTask::Refill { workload, path, .. }) => {
+        Task::Storage(StorageTask::Filling { workload, path }) => {
             workload == name && containers.mounts.iter().any(|mount| mount.is_relative() && mount.source == *path)
         }
+        Task::Storage(StorageTask::FileNames { image, .. }) => containers.file_images().any(|own| own == image),
         Task::Storage(StorageTask::HasSelinux) => true,
         _ => false,
     }
@@ -96,14 +101,9 @@ pub(super) fn borrowed_image<'a>(
         !present.containers.iter().flat_map(|containers| containers.images.values()).any(|own| own == *image)
     };
     let is_borrowed = |image: &&PinnedImage| {
-        others
-            .iter()
-            .flat_map(|containers| containers.images.values())
-            .filter(|other| other.digest == image.digest)
-            .any(|other| {
-                !other.has_repository_of(&image.reference)
-                    || image.upstream.is_some() && image.upstream != other.upstream
-            })
+        others.iter().flat_map(ContainerSpec::all_images).filter(|other| other.digest == image.digest).any(|other| {
+            !other.has_repository_of(&image.reference) || image.upstream.is_some() && image.upstream != other.upstream
+        })
     };
     let mut new = wanted.containers.iter().flat_map(|containers| containers.images.values()).filter(is_new);
     new.find(is_borrowed).map(|image| image.reference.as_str())

@@ -1,7 +1,10 @@
 //! Compares two container definitions by service and key. Only a control node can decrypt the stored definition, and
 //! the result never contains values. A list is compared as a single value, because its items are values too.
 
-use std::{collections::BTreeSet, io::Read as _};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    io::Read as _,
+};
 
 use data_encoding::BASE64;
 use flate2::read::DeflateDecoder;
@@ -50,11 +53,12 @@ pub(super) fn is_from_release_0_3(definition: &[u8]) -> bool {
     project(definition).is_some_and(|mut project| take_origin(&mut project).container_names.is_none())
 }
 
-/// Returns whether a definition records files that an update deployed to a relative mount.
-pub(super) fn has_deployed_files(definition: &[u8]) -> bool {
-    let Some(project) = project(definition) else { return false };
-    let Some(services) = project.get("services").and_then(Value::as_object) else { return false };
-    services.values().any(|service| service["labels"]["postroad.files"].is_string())
+/// Returns the fingerprints of the files that release 0.4.0 or 0.5.0 wrote into relative mounts, by mount source.
+pub(super) fn deployed_files(definition: &[u8]) -> BTreeMap<String, String> {
+    let project = project(definition).unwrap_or_default();
+    let services = project.get("services").and_then(Value::as_object).into_iter().flat_map(Map::values);
+    let labels = services.filter_map(|service| service["labels"]["postroad.files"].as_str());
+    labels.flat_map(|label| serde_json::from_str::<BTreeMap<_, _>>(label).unwrap_or_default()).collect()
 }
 
 /// Lists the files in the archive of a `config` mount, relative to the mount. A mount of a single file has none.
@@ -233,9 +237,11 @@ mod tests {
 
     #[test]
     fn deployed_files_are_recognized_by_the_label_of_any_service() {
-        let labeled = |label: &str| encoded(&json!({ "services": { "db": {}, "web": { "labels": { label: "{}" } } } }));
-        assert!(has_deployed_files(&labeled("postroad.files")));
-        assert!(!has_deployed_files(&labeled("other")));
+        let labeled = |label: &str| {
+            encoded(&json!({ "services": { "db": {}, "web": { "labels": { label: r#"{"/a":"1"}"# } } } }))
+        };
+        assert_eq!(deployed_files(&labeled("postroad.files")), [("/a".to_owned(), "1".to_owned())].into());
+        assert!(deployed_files(&labeled("other")).is_empty());
     }
 
     #[test]

@@ -14,7 +14,7 @@ pub(super) const OPTIONS: &[Entry] = &[Entry::new(
     "NAME=KIND",
     Kind::List,
     "Set the kind of a mount, identified by its volume or path; can be repeated. `data` is copied to a standby, \
-     `config` is stored with the definition, `scratch` is created anew for each replica, and `host` must be provided \
+     `config` is replaced by each deploy, `scratch` is created anew for each replica, and `host` must be provided \
      on each host",
     |spec| {
         let kinds = spec.containers.iter().flat_map(|containers| &containers.mount_kinds);

@@ -171,24 +171,11 @@ pub fn without_ports(definition: &Definition, taken: &[SocketAddr]) -> Option<(D
     Some((Contents::Project(project).encode()?, left_out))
 }
 
-/// The fingerprints of deployed files, keyed by the mount source that they were written to.
-#[doc(hidden)]
+/// The fingerprints of the files that release 0.4.0 or 0.5.0 wrote into `data` mounts, keyed by mount source.
 pub type Fingerprints = BTreeMap<String, String>;
 
-/// Collects the fingerprints of all services in a definition.
-pub(super) fn fingerprints(definition: &Definition) -> Fingerprints {
-    let mut all = Fingerprints::new();
-    let Ok(Contents::Project(project)) = Contents::decode(definition) else { return all };
-    for service in project.services.values() {
-        let label = text(&member(service, "labels")[FILES]);
-        all.extend(serde_json::from_str::<Fingerprints>(label).unwrap_or_default());
-    }
-    all
-}
-
-/// Labels each of these services with the fingerprints of its deployed files. A changed file then changes the service's
-/// settings, so its container is recreated and picks up the new file.
-#[doc(hidden)]
+/// Labels each of these services with its fingerprints, as those releases did. Dropping the label would recreate the
+/// service, and a host that runs one of those releases would revert the files.
 pub fn with_fingerprints(definition: &Definition, fingerprints: &BTreeMap<String, Fingerprints>) -> Option<Definition> {
     let Ok(Contents::Project(mut project)) = Contents::decode(definition) else { return None };
     for (name, own) in fingerprints {

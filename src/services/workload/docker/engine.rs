@@ -53,6 +53,7 @@ use super::{
         disks::RecordedDisks,
         request::scratch,
         storage::{self, Storage},
+        unpacked::UnpackedMounts,
     },
     names::{Names, TRIAL},
     network::ContainerNetwork,
@@ -109,6 +110,7 @@ struct Shared {
     trial_gate: String,
     /// The directory for the relative bind mounts of projects.
     mounts: PathBuf,
+    unpacked: Arc<UnpackedMounts>,
     /// The directory that projects are exported to, so that they can run without Postroad.
     exports: PathBuf,
 }
@@ -157,6 +159,7 @@ impl SystemEngine {
             has_claims: tokio::sync::Mutex::default(),
             trial_gate: gate.display().to_string(),
             mounts: absolute.join(storage::DIRECTORY),
+            unpacked: UnpackedMounts::new(absolute.join(DIRECTORY).join("unpacked")),
             exports: absolute.join("exported"),
         })))
     }
@@ -185,6 +188,7 @@ impl Shared {
     ) -> Result<(BTreeMap<String, String>, EngineInfo), EngineError> {
         let spec = plan.program.containers.as_ref().ok_or_else(|| EngineError::refused("the workload is a process"))?;
         let images = self.images.ensure(&spec.images, peers).await?;
+        self.unpacked.provide(&self.images, spec, peers).await?;
         Ok((images, self.cached_info().await?))
     }
 
@@ -198,7 +202,7 @@ impl Shared {
     }
 
     fn setup<'a>(
-        &self,
+        &'a self,
         plan: &'a ContainerPlan,
         epoch: Epoch,
         gate: Option<&'a Gate>,
@@ -212,6 +216,7 @@ impl Shared {
             gate,
             plan,
             images,
+            unpacked: self.unpacked.directory(),
             info,
         }
     }
@@ -346,7 +351,10 @@ impl Engine for SystemEngine {
 
     fn keep_images(&self, images: Vec<PinnedImage>) -> EngineFuture<()> {
         let needed: BTreeSet<PinnedImage> = images.into_iter().collect_set();
-        self.with(|shared| async move { shared.images.clean_up(&needed).await })
+        self.with(|shared| async move {
+            shared.images.clean_up(&needed).await?;
+            shared.unpacked.clean_up(&shared.client).await
+        })
     }
 
     fn keep_volumes(&self, claims: VolumeClaims) -> EngineFuture<()> {

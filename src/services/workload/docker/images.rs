@@ -6,6 +6,7 @@
 //! - `load`, `destination`: the archive that the engine loads, and the image store that it goes into
 //! - `push`: the same transfer from the CLI, which exports the image from its `local` engine
 //! - `backup`: writes an image to a backup file, and reads it back
+//! - [`files`]: file images, which hold the files of large `config` mounts and bypass the engine
 //! - `spool`, `archive`: export an image from the engine
 //! - `tags`, `records`: track which images this node keeps, and which it may remove
 //! - `described`: reads the container settings of an image
@@ -16,6 +17,7 @@ mod backup;
 mod credentials;
 mod described;
 mod destination;
+pub mod files;
 mod load;
 #[doc(hidden)]
 pub mod local;
@@ -55,6 +57,7 @@ use tokio::sync::{Mutex as AsyncMutex, OwnedMutexGuard};
 pub use self::credentials::Credentials;
 use self::{
     archive::Archive,
+    files::FileStore,
     manifest::Digest,
     receive::{ReceiveError, Received, ZSTD_HINT, receive},
     records::Content,
@@ -84,6 +87,7 @@ struct Shared {
     credentials: Credentials,
     spools: Spools,
     tags: Tags,
+    files: FileStore,
     /// One lock for each name that is being pulled or prepared.
     name_locks: Mutex<BTreeMap<String, Weak<AsyncMutex<()>>>>,
     /// The local tags whose registry image turned out to be for another platform. They are remembered because finding
@@ -105,6 +109,7 @@ impl Images {
         let store = Store { client };
         Self(Arc::new(Shared {
             tags: Tags::open(store.clone(), directory.join("tags.json")),
+            files: FileStore::new(directory.join("files")),
             spools: Spools::new(store.clone(), directory),
             store,
             credentials,
@@ -133,6 +138,10 @@ impl Images {
         let mut pulled_first: Vec<(&String, &PinnedImage)> = images.iter().collect();
         pulled_first.stable_sort_by_key(|(_, image)| image.upstream.is_none());
         for (service, image) in pulled_first {
+            if image.is_files() {
+                Box::pin(self.ensure_files(image, peers)).await?;
+                continue;
+            }
             let tag = local_name(image);
             if self.0.store.find(&tag).await?.is_none() && !self.0.tags.restore(&tag).await? {
                 let missing = format!("this host does not have the image {}", image.reference);
@@ -168,6 +177,7 @@ impl Images {
     /// # Errors
     /// Fails if the engine is unreachable.
     pub async fn clean_up(&self, needed: &BTreeSet<PinnedImage>) -> Result<(), EngineError> {
+        self.clean_up_files(needed).await;
         let named: BTreeSet<String> = needed.iter().map(local_name).collect_set();
         lock(&self.0.wrong_platform).retain(|tag| named.contains(tag));
         self.0.tags.clean_up(&named).await
@@ -184,6 +194,9 @@ impl Images {
 
     async fn spool(&self, digest: Digest, allowed: &[PinnedImage]) -> Result<Arc<Archive>, EngineError> {
         let is_wanted = |pinned: &&PinnedImage| Digest::parse(&pinned.digest) == Some(digest);
+        if let Some(image) = allowed.iter().filter(is_wanted).find(|image| image.is_files()) {
+            return self.open_files(image).await?.ok_or_else(|| EngineError::refused(IMAGE_MISSING));
+        }
         let tags: BTreeSet<String> = allowed.iter().filter(is_wanted).map(local_name).collect_set();
         if tags.is_empty() {
             // The image is not allowed. Do not consult the engine, so that the requester learns nothing about the

@@ -30,7 +30,7 @@ pub(super) const TRAEFIK_DIGEST: &str = "postroad.traefik";
 /// A service's restart policy, in the syntax of `docker update --restart`.
 pub(super) const RESTART: &str = "postroad.restart";
 
-/// A JSON map from each of a service's mount sources to the fingerprint of the files that an update deployed there.
+/// A JSON map from a service's mount sources to the fingerprints of the files that release 0.4.0 or 0.5.0 wrote there.
 pub(super) const FILES: &str = "postroad.files";
 
 /// The name that Compose would give a container.

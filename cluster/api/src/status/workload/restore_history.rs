@@ -2,6 +2,7 @@
 
 use postroad_cluster::workload::{
     backup::revisions::RecordedBackup,
+    container::ContainerSpec,
     record::{ProgramSpec, WorkloadRecord, WorkloadRecords},
 };
 use postroad_core::time::WallTime;
@@ -94,7 +95,7 @@ fn changed_secrets(earlier: &ProgramSpec, current: &ProgramSpec) -> Vec<String> 
 
 fn image_names(program: &ProgramSpec) -> Vec<String> {
     let mut names = Vec::new();
-    for image in program.containers.iter().flat_map(|containers| containers.images.values()) {
+    for image in program.containers.iter().flat_map(ContainerSpec::all_images) {
         let reference = image.reference.split('@').next().unwrap_or_default();
         let digest: String = image.digest.chars().take(DIGEST_CHARS).collect();
         let name = format!("{reference}@{digest}");

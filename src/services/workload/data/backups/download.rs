@@ -268,7 +268,7 @@ impl SystemData {
         let Some(containers) = &data.program.containers else { return Ok(()) };
         let engine_failure = |reason: String| failure(BackupCause::Other, &reason, "Check the host's container engine");
         let engine = self.engine().map_err(|error| engine_failure(error.to_string()))?;
-        for image in containers.images.values().filter(|image| image.upstream.is_none()) {
+        for image in containers.all_images().filter(|image| image.upstream.is_none()) {
             if !engine.has_image(image).await.map_err(|error| engine_failure(error.message))? {
                 let what = format!(
                     "that backup does not contain the version of {} that the workload runs",

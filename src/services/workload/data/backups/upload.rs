@@ -185,7 +185,7 @@ impl SystemData {
     async fn export_images(&self, data: &DataRequest, scratch: &Scratch, manifest: &mut Manifest) -> Option<String> {
         let containers = data.program.containers.as_ref()?;
         let mut warning = None;
-        for image in containers.images.values() {
+        for image in containers.all_images() {
             if image.upstream.is_some() || manifest.images.contains(image) {
                 continue;
             }

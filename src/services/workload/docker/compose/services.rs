@@ -38,7 +38,16 @@ pub(crate) fn services(plan: &ContainerPlan) -> Result<Vec<Service>, EngineError
     let name = String::new();
     let labels = BTreeMap::new();
     let info = EngineInfo::default();
-    let setup = Setup { name, labels, epoch: TRIAL, gate: None, plan: &plan, images: &images, info: &info };
+    let setup = Setup {
+        name,
+        labels,
+        epoch: TRIAL,
+        gate: None,
+        plan: &plan,
+        images: &images,
+        unpacked: "".as_ref(),
+        info: &info,
+    };
     let Contents::Project(project) = setup.contents()? else {
         return Err(EngineError::refused("the workload is not a Compose project"));
     };

@@ -1,6 +1,6 @@
 //! The settings that every container of a replica gets, regardless of its definition.
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, path::Path};
 
 use data_encoding::HEXLOWER;
 use postroad_actors::ports::{
@@ -40,6 +40,8 @@ pub struct Setup<'a> {
     pub plan: &'a ContainerPlan,
     /// The engine's name for each service's image.
     pub images: &'a BTreeMap<String, String>,
+    /// The directory in which large `config` mounts are unpacked.
+    pub unpacked: &'a Path,
     pub info: &'a EngineInfo,
 }
 

@@ -75,7 +75,16 @@ impl Replica {
         let name = names.replica(&replica);
         let labels = names.labels(&replica);
         let gate = self.gate.as_ref();
-        Setup { name, labels, epoch, gate, plan: &self.plan, images: &self.images, info: &self.info }
+        Setup {
+            name,
+            labels,
+            epoch,
+            gate,
+            plan: &self.plan,
+            images: &self.images,
+            unpacked: "/unpacked".as_ref(),
+            info: &self.info,
+        }
     }
 }
 

@@ -1,12 +1,6 @@
 //! The engine operations on individual services of a Compose project.
 
-use std::{
-    collections::BTreeMap,
-    io,
-    path::{Path, PathBuf},
-    sync::Arc,
-    time::Duration,
-};
+use std::{collections::BTreeMap, io, path::PathBuf, sync::Arc, time::Duration};
 
 use postroad_actors::ports::{
     engine::{Container, ContainerPlan, EngineError, EngineErrorKind, EngineFuture, EngineInfo, WakeFuture},
@@ -24,9 +18,9 @@ use super::{Shared, SystemEngine};
 use crate::workload::docker::{
     client::{Request, escaped},
     compose::services::services,
-    definition::{fingerprints, setup::Setup},
+    definition::setup::Setup,
     early_checks,
-    mounts::{refill, storage::PersistentDirectory, volume::Volume},
+    mounts::{unpacked::UnpackedMounts, volume::Volume},
     names::persistent_label,
     project::{creation::Creation, exits, export::export, naming, outdated, removal},
 };
@@ -39,7 +33,7 @@ const WRITE_WAIT: Duration = Duration::from_secs(5);
 
 impl Shared {
     fn setup_at<'a>(
-        &self,
+        &'a self,
         plan: &'a ContainerPlan,
         site: &'a Site,
         ensure_images: &'a (BTreeMap<String, String>, EngineInfo),
@@ -82,18 +76,6 @@ async fn write(workload: Name, work: impl FnOnce(&Name) -> io::Result<()> + Send
     let _ = timeout(WRITE_WAIT, writing).await;
 }
 
-/// Restores the files in a plan's relative bind mounts if a later revision replaced them.
-fn follow_deployed_files(persistent: &PersistentDirectory, plan: &ContainerPlan) {
-    let desired = plan.definition.as_ref().map_or_default(fingerprints);
-    for mount in plan.program.containers.iter().flat_map(|containers| &containers.mounts) {
-        let fingerprint = desired.get(&mount.source).map(String::as_str);
-        if let Err(error) = refill::follow(persistent, Path::new(&mount.source), fingerprint) {
-            tracing::warn!(workload = %plan.workload, %error, "could not update a mount, so it still has another \
-                revision's files");
-        }
-    }
-}
-
 impl ProjectEngine for SystemEngine {
     fn services(&self, plan: &ContainerPlan) -> Result<Vec<Service>, EngineError> {
         let mut all = services(plan)?;
@@ -114,9 +96,7 @@ impl ProjectEngine for SystemEngine {
             // Leave the image names empty, because no container is created here.
             let ensure_images = (BTreeMap::new(), shared.cached_info().await?);
             let setup = shared.setup_at(&plan, &site, &ensure_images);
-            shared.creation(&setup, &site).provide().await?;
-            let persistent = PersistentDirectory { all: shared.mounts.clone(), workload: plan.workload.clone() };
-            read(move || follow_deployed_files(&persistent, &plan)).await
+            shared.creation(&setup, &site).provide().await
         })
     }
 
@@ -209,7 +189,13 @@ impl ProjectEngine for SystemEngine {
     fn export(&self, plan: Arc<ContainerPlan>) -> EngineFuture<String> {
         self.with(|shared| async move {
             let (images, info) = shared.ensure_images(&plan, None).await?;
-            export(&shared.client, &plan, &images, &info, &shared.exports.join(plan.workload.as_str())).await
+            let directory = shared.exports.join(plan.workload.as_str());
+            // The project gets its own copy of the files, because the node removes its copy with the workload.
+            let unpacked = UnpackedMounts::new(directory.join("mounted"));
+            if let Some(spec) = &plan.program.containers {
+                unpacked.provide(&shared.images, spec, None).await?;
+            }
+            export(&shared.client, &plan, &images, &info, &directory, unpacked.directory()).await
         })
     }
 

@@ -36,9 +36,16 @@ pub(super) struct Archive {
     /// The offset of each file in the spool, which is the temporary file that stores their contents.
     files: BTreeMap<Digest, (Blob, u64)>,
     spool: Option<File>,
+    /// The blobs that have a file of their own instead of a place in the spool.
+    blob_files: BTreeMap<Digest, File>,
 }
 
 impl Archive {
+    /// Wraps an image whose blobs are stored in separate files.
+    pub(super) const fn from_blob_files(manifest: Manifest, blob_files: BTreeMap<Digest, File>) -> Self {
+        Self { manifest, is_from_docker_hub: false, files: BTreeMap::new(), spool: None, blob_files }
+    }
+
     /// Reads an archive, or returns `None` if part of the image is missing. The files' contents are written to `spool`.
     /// Without it, only their digests and sizes are kept.
     pub(super) fn read(tar: impl Read, spool: Option<File>) -> io::Result<Option<Self>> {
@@ -64,9 +71,13 @@ impl Archive {
 
     /// Reads one chunk of a file, starting at `position`.
     pub(super) fn chunk(&self, digest: Digest, position: u64) -> io::Result<Vec<u8>> {
-        let ((blob, start), spool) = self.files.get(&digest).zip(self.spool.as_ref()).ok_or(io::ErrorKind::NotFound)?;
+        let found = match self.blob_files.get(&digest) {
+            Some(file) => self.manifest.blob(digest).map(|blob| ((blob, 0), file)),
+            None => self.files.get(&digest).copied().zip(self.spool.as_ref()),
+        };
+        let ((blob, start), file) = found.ok_or(io::ErrorKind::NotFound)?;
         let mut chunk = vec![0; blob.size.saturating_sub(position).min(CHUNK_BYTES as u64) as usize];
-        spool.read_exact_at(&mut chunk, start + position)?;
+        file.read_exact_at(&mut chunk, start + position)?;
         Ok(chunk)
     }
 }
@@ -166,6 +177,7 @@ impl Contents {
             is_from_docker_hub: index["manifests"][0]["annotations"][FROM_DOCKER_HUB].is_string(),
             files: self.files,
             spool: self.spool,
+            blob_files: BTreeMap::new(),
         })
     }
 }

@@ -11,6 +11,9 @@ use super::{Images, archive::CHUNK_BYTES, local_name, manifest::Digest, receive:
 impl Images {
     /// Writes an image to a file, and checks that the file is complete.
     pub(crate) async fn export(&self, image: &PinnedImage, file: File) -> Result<(), EngineError> {
+        if image.is_files() {
+            return self.export_files(image, file).await;
+        }
         let Some(found) = self.0.store.find(&local_name(image)).await? else {
             return Err(EngineError::new(EngineErrorKind::Missing, "this host does not have it"));
         };
@@ -22,6 +25,9 @@ impl Images {
     }
 
     pub(crate) async fn has(&self, image: &PinnedImage) -> Result<bool, EngineError> {
+        if image.is_files() {
+            return Ok(self.open_files(image).await?.is_some());
+        }
         Ok(self.0.store.find(&local_name(image)).await?.is_some())
     }
 
@@ -30,7 +36,7 @@ impl Images {
     pub(crate) async fn import(&self, image: &PinnedImage, file: File) -> Result<(), EngineError> {
         let tag = local_name(image);
         let _guard = self.lock_name(&tag).await;
-        if self.0.store.find(&tag).await?.is_some() {
+        if self.has(image).await? {
             return Ok(());
         }
         let archive = self.0.spools.spool_file(file).await?;

@@ -36,7 +36,7 @@ pub struct Exported {
     pub image: PinnedImage,
     /// Whether the image appears to be available from its registry.
     pub is_from_registry: bool,
-    archive: Arc<Archive>,
+    pub(super) archive: Arc<Archive>,
 }
 
 /// Why `docker image save` did not produce a usable archive.
@@ -243,7 +243,7 @@ fn spool_directory() -> PathBuf {
 }
 
 /// Creates an unlinked temporary file.
-fn spool() -> io::Result<File> {
+pub(super) fn spool() -> io::Result<File> {
     let mut random = [0; 8];
     SystemEntropy.fill(&mut random);
     let path = spool_directory().join(format!("postroad-{:x}", u64::from_le_bytes(random)));

@@ -81,6 +81,10 @@ impl Images {
     }
 
     pub(super) async fn take(&self, stream: Box<dyn PeerStream>, image: &PinnedImage) -> Result<i32, ReceiveError> {
+        if image.is_files() {
+            self.receive_files(stream, image).await?;
+            return Ok(SERVABLE);
+        }
         let digest = Digest::parse(&image.digest).ok_or_else(|| EngineError::refused("the digest is malformed"))?;
         let info = self.0.store.client.info().await?;
         let Received { untagged, bytes, is_exportable } =

@@ -15,7 +15,7 @@ use super::manifest::Digest;
 
 /// How long to keep a pinned image before a workload references it. The command that pinned it may still be pinning
 /// other images, or waiting for the operator's confirmation.
-const UNCLAIMED_TIME: Duration = Duration::from_hours(1);
+pub(super) const UNCLAIMED_TIME: Duration = Duration::from_hours(1);
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Record {

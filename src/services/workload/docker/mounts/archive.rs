@@ -2,40 +2,46 @@
 //! modes and symlinks are preserved. Sockets, pipes and devices are skipped.
 
 use std::{
-    collections::BTreeMap,
-    fs::{self, DirBuilder, Metadata, OpenOptions},
+    fs::{self, DirBuilder, Metadata},
     io::{self, Read, Write},
-    os::unix::fs::{DirBuilderExt as _, MetadataExt as _, OpenOptionsExt as _},
+    os::unix::fs::{DirBuilderExt as _, MetadataExt as _},
     path::{Path, PathBuf},
 };
 
-use data_encoding::{BASE64, HEXLOWER};
-use flate2::{Compression, read::GzDecoder, write::GzEncoder};
+use data_encoding::BASE64;
+use flate2::{Compression, write::GzEncoder};
 use postroad_core::collect::StableSort as _;
-use rustix::fs::OFlags;
 use tar::{Archive, Builder, EntryType, Header};
 
 use crate::workload::docker::definition::contents::PLAIN_BYTES_MAX;
 
 /// The name of the top-level file or directory in an archive.
-pub(super) const ROOT: &str = "root";
+pub(crate) const ROOT: &str = "root";
 
-/// The size limit for a directory's initial content. The upload goes through a control node, and takes minutes at this
-/// size.
-pub(super) const FILL_BYTES_MAX: u64 = 1 << 30;
+/// The size limit for the files of one mount. An upload goes through a control node, and takes minutes at this size.
+pub(super) const FILES_BYTES_MAX: u64 = 1 << 30;
+
+/// The size limit for the files of a mount that is stored in a definition.
+pub(super) const DEFINITION_BYTES_MAX: u64 = PLAIN_BYTES_MAX as u64 / 2;
 
 /// The number of bytes that each entry is charged in addition to its content, so that a size limit also bounds the
 /// number of empty files.
 const ENTRY_BYTES: u64 = 1_024;
 
-/// Limits on the number and size of the files that are compared in a mount. Configuration files are few and small, and
-/// this many digests fit in one request.
-pub(super) const COMPARED_MAX: usize = 300;
-pub(super) const COMPARED_BYTES_MAX: u64 = 1 << 20;
+/// A file, directory or symlink, with its path relative to the mount.
+pub(crate) type Entry = (PathBuf, Metadata);
+
+/// Decides whether to leave out an entry, along with everything below it.
+type Skip<'a> = &'a mut dyn FnMut(&Entry) -> bool;
+
+/// Returns how much of a size limit an entry uses.
+pub(super) fn charged_bytes((_, about): &Entry) -> u64 {
+    ENTRY_BYTES + if about.is_file() { about.len() } else { 0 }
+}
 
 /// Lists `root` and the entries below it, parents first, until they reach `bytes_max`. The flag is `true` if the list
 /// is complete. Like a bind mount, this follows a symlink only at `root` itself.
-fn walk(root: &Path, bytes_max: u64, counts_content: bool) -> io::Result<(Vec<(PathBuf, Metadata)>, bool)> {
+pub(super) fn walk(root: &Path, bytes_max: u64, skip: Skip<'_>) -> io::Result<(Vec<Entry>, bool)> {
     let mut found = Vec::new();
     let mut next = vec![PathBuf::new()];
     let mut bytes = 0;
@@ -43,10 +49,15 @@ fn walk(root: &Path, bytes_max: u64, counts_content: bool) -> io::Result<(Vec<(P
         let path = below(root, &relative);
         let named = |error: io::Error| io::Error::new(error.kind(), format!("{}: {error}", path.display()));
         let about = if found.is_empty() { fs::metadata(&path) } else { fs::symlink_metadata(&path) }.map_err(named)?;
-        bytes += ENTRY_BYTES + if about.is_file() && counts_content { about.len() } else { 0 };
+        let entry = (relative, about);
+        if !found.is_empty() && skip(&entry) {
+            continue;
+        }
+        bytes += charged_bytes(&entry);
         if bytes > bytes_max {
             return Ok((found, false));
         }
+        let (relative, about) = &entry;
         if about.is_dir() {
             let names = fs::read_dir(&path).map_err(named)?.map(|entry| Ok(relative.join(entry?.file_name())));
             let mut names = names.take((bytes_max / ENTRY_BYTES) as usize).collect::<io::Result<Vec<_>>>()?;
@@ -58,9 +69,20 @@ fn walk(root: &Path, bytes_max: u64, counts_content: bool) -> io::Result<(Vec<(P
             }
             continue;
         }
-        found.push((relative, about));
+        found.push(entry);
     }
     Ok((found, true))
+}
+
+/// Like [`walk`], but fails if the entries exceed `bytes_max`.
+pub(super) fn walk_all(root: &Path, bytes_max: u64, skip: Skip<'_>) -> io::Result<Vec<Entry>> {
+    let (entries, is_complete) = walk(root, bytes_max, skip)?;
+    if !is_complete {
+        let limit =
+            if bytes_max < 1 << 30 { format!("{} KiB", bytes_max >> 10) } else { format!("{} GiB", bytes_max >> 30) };
+        return Err(io::Error::new(io::ErrorKind::FileTooLarge, format!("{} is larger than {limit}", root.display())));
+    }
+    Ok(entries)
 }
 
 /// Joins two paths. Unlike `Path::join`, an empty `relative` adds no trailing slash, which would be invalid for a file.
@@ -68,16 +90,12 @@ pub(super) fn below(root: &Path, relative: &Path) -> PathBuf {
     if relative.as_os_str().is_empty() { root.to_owned() } else { root.join(relative) }
 }
 
-fn pack<W: Write>(root: &Path, bytes_max: u64, keeps_times: bool, output: W) -> io::Result<W> {
-    let (entries, is_whole) = walk(root, bytes_max, true)?;
-    if !is_whole {
-        let message = format!("{} is larger than {} KiB", root.display(), bytes_max >> 10);
-        return Err(io::Error::new(io::ErrorKind::FileTooLarge, message));
-    }
+/// Writes a tar archive of the `entries` of `root`.
+pub(crate) fn pack<W: Write>(root: &Path, entries: &[Entry], keeps_times: bool, output: W) -> io::Result<W> {
     let mut builder = Builder::new(output);
     for (relative, about) in entries {
-        let path = below(root, &relative);
-        let name = below(Path::new(ROOT), &relative);
+        let path = below(root, relative);
+        let name = below(Path::new(ROOT), relative);
         let mut header = Header::new_gnu();
         header.set_mode(about.mode() & 0o1777);
         header.set_uid(about.uid().into());
@@ -106,11 +124,16 @@ fn pack<W: Write>(root: &Path, bytes_max: u64, keeps_times: bool, output: W) -> 
 
 /// Returns the Base64-encoded archive of a `config` mount. It omits timestamps, so unchanged files produce identical
 /// output.
+pub(super) fn encode(root: &Path, entries: &[Entry]) -> io::Result<String> {
+    Ok(BASE64.encode(&pack(root, entries, false, Vec::new())?))
+}
+
+/// Returns the Base64-encoded archive of all files at a path, for a `config` mount of an adopted container.
 ///
 /// # Errors
 /// Fails if the files cannot be read or are too large for a definition.
-pub fn for_definition(path: &Path) -> io::Result<String> {
-    Ok(BASE64.encode(&pack(path, PLAIN_BYTES_MAX as u64 / 2, false, Vec::new())?))
+pub(super) fn for_definition(path: &Path) -> io::Result<String> {
+    encode(path, &walk_all(path, DEFINITION_BYTES_MAX, &mut |_| false)?)
 }
 
 /// Writes the compressed archive that populates a persistent directory.
@@ -118,12 +141,13 @@ pub fn for_definition(path: &Path) -> io::Result<String> {
 /// # Errors
 /// Fails if the files cannot be read or are too large, or if writing fails.
 pub fn for_node<W: Write>(path: &Path, output: W) -> io::Result<W> {
-    pack(path, FILL_BYTES_MAX, true, GzEncoder::new(output, Compression::fast()))?.finish()
+    let entries = walk_all(path, FILES_BYTES_MAX, &mut |_| false)?;
+    pack(path, &entries, true, GzEncoder::new(output, Compression::fast()))?.finish()
 }
 
-/// Recreates `directory` and unpacks an archive into it, which puts the content at [`ROOT`]. No entry can escape the
-/// directory.
-pub(super) fn unpack(input: impl Read, directory: &Path, keeps_times: bool) -> io::Result<()> {
+/// Recreates `directory` and unpacks one or more concatenated archives into it, which puts the content at [`ROOT`]. No
+/// entry can escape the directory.
+pub(crate) fn unpack(input: impl Read, directory: &Path, keeps_times: bool) -> io::Result<()> {
     // Leftovers from an interrupted attempt were never mounted, so they are safe to remove.
     if directory.exists() {
         fs::remove_dir_all(directory)?;
@@ -133,6 +157,7 @@ pub(super) fn unpack(input: impl Read, directory: &Path, keeps_times: bool) -> i
     archive.set_preserve_permissions(true);
     archive.set_preserve_ownerships(true);
     archive.set_preserve_mtime(keeps_times);
+    archive.set_ignore_zeros(true);
     archive.set_mask(0o6000);
     for entry in archive.entries()? {
         let mut entry = entry?;
@@ -149,78 +174,4 @@ pub(super) fn unpack(input: impl Read, directory: &Path, keeps_times: bool) -> i
         return Err(io::Error::other("the archive's root is a symbolic link"));
     }
     Ok(())
-}
-
-/// Returns the SHA-256 digest of a small regular file under `root`, or `None` for anything else.
-pub fn digest(root: &Path, relative: &str) -> Option<String> {
-    let path = below(root, Path::new(relative));
-    let about = if relative.is_empty() { fs::metadata(&path) } else { fs::symlink_metadata(&path) }.ok()?;
-    if !about.is_file() || about.len() > COMPARED_BYTES_MAX {
-        return None;
-    }
-    // Do not block, because a container may have replaced the file with a pipe in the meantime.
-    let file = OpenOptions::new().read(true).custom_flags(OFlags::NONBLOCK.bits().cast_signed()).open(path).ok()?;
-    let mut content = Vec::new();
-    file.take(COMPARED_BYTES_MAX).read_to_end(&mut content).ok()?;
-    Some(HEXLOWER.encode(&postroad_trust::sha256(&[&content])))
-}
-
-/// Returns the digests of the first small files at or below `root`, by relative path. The map is empty if `root` is
-/// unreadable.
-pub fn digests(root: &Path) -> BTreeMap<String, String> {
-    let (entries, _) = walk(root, COMPARED_MAX as u64 * ENTRY_BYTES, false).unwrap_or_default();
-    let mut found = BTreeMap::new();
-    for name in entries.iter().filter_map(|(relative, _)| relative.to_str()) {
-        found.extend(digest(root, name).map(|digest| (name.to_owned(), digest)));
-    }
-    found
-}
-
-/// Returns the digest of every file at or below `root`, or `None` if their total size is too large or any is a symlink.
-#[doc(hidden)]
-pub fn small_files(root: &Path) -> Option<BTreeMap<String, String>> {
-    let (entries, is_whole) = walk(root, COMPARED_BYTES_MAX, true).ok()?;
-    if !is_whole {
-        return None;
-    }
-    let mut files = BTreeMap::new();
-    for (relative, _) in entries.iter().filter(|(_, about)| !about.is_dir()) {
-        let name = relative.to_str()?;
-        files.insert(name.to_owned(), digest(root, name)?);
-    }
-    Some(files)
-}
-
-/// Returns the digest of every regular file in an archive from [`for_node`], by relative path.
-pub(super) fn packed_files(packed: &[u8]) -> io::Result<BTreeMap<String, String>> {
-    let mut files = BTreeMap::new();
-    let mut archive = Archive::new(GzDecoder::new(packed));
-    for entry in archive.entries()? {
-        let entry = entry?;
-        if entry.header().entry_type() != EntryType::Regular {
-            continue;
-        }
-        let name = entry.path()?.strip_prefix(ROOT).map_err(io::Error::other)?.to_string_lossy().into_owned();
-        let mut content = Vec::new();
-        entry.take(COMPARED_BYTES_MAX).read_to_end(&mut content)?;
-        files.insert(name, HEXLOWER.encode(&postroad_trust::sha256(&[&content])));
-    }
-    Ok(files)
-}
-
-/// Returns a single digest of the names and contents of the files at `root`, if they are small. An empty directory has
-/// no fingerprint, because it is presumably meant for a program's data and not for deployed files.
-#[doc(hidden)]
-pub fn fingerprint(root: &Path) -> Option<String> {
-    fingerprint_files(&small_files(root)?)
-}
-
-/// Returns the [`fingerprint`] of a directory that has exactly these files.
-#[doc(hidden)]
-pub fn fingerprint_files(files: &BTreeMap<String, String>) -> Option<String> {
-    if files.is_empty() {
-        return None;
-    }
-    let listing = serde_json::to_vec(files).ok()?;
-    Some(HEXLOWER.encode(&postroad_trust::sha256(&[&listing])[..16]))
 }

@@ -32,7 +32,7 @@ use crate::workload::docker::{
     obstacles::HAS_MOUNTS,
 };
 
-/// The subdirectory of the gate directory that stores the files of `config` mounts, each under its digest.
+/// The subdirectory of the gate directory that stores the files of small `config` mounts, each under its digest.
 const CONFIG: &str = "config";
 
 /// The part of a scratch volume's name that follows the replica's name.
@@ -59,6 +59,9 @@ fn source(mount: &Mount, setup: &Setup<'_>) -> Source {
         (MountKind::Scratch, ..) => {
             let digest = postroad_trust::sha256(&[json!(mount.identity()).to_string().as_bytes()]);
             Source::Volume(format!("{}{SCRATCH}{}", setup.name, HEXLOWER.encode(&digest[..6])))
+        }
+        (MountKind::Config, ..) if mount.image.is_some() => {
+            Source::Path(setup.unpacked.join(&mount.source).join(archive::ROOT).display().to_string())
         }
         // A dry run mounts its empty gate directory instead of the files. That directory is on disk and not in memory,
         // so the files are never written to it.
@@ -188,7 +191,7 @@ pub(crate) async fn prepare(
                     require_source(mount).await?;
                 }
             }
-            (MountKind::Config, Source::Path(path), Some(gate)) => {
+            (MountKind::Config, Source::Path(path), Some(gate)) if mount.image.is_none() => {
                 let failed = |reason: String| {
                     EngineError::refused(format!("could not provide the files for {}: {reason}", mount.place()))
                 };
@@ -197,8 +200,8 @@ pub(crate) async fn prepare(
                     .ok_or_else(|| failed("they are missing from the container definition".to_owned()))?;
                 if setup.epoch != TRIAL {
                     fill(gate, &mount.source, packed).map_err(|error| failed(error.to_string()))?;
-                    if !mount.selinux.is_empty() && Path::new(SELINUX_SWITCH).exists() {
-                        label(Path::new(&path))
+                    if !mount.selinux.is_empty() {
+                        label_for_containers(Path::new(&path))
                             .map_err(|error| failed(format!("could not set the SELinux label: {error}")))?;
                     }
                 }
@@ -235,7 +238,11 @@ async fn require_source(mount: &Mount) -> Result<(), EngineError> {
     Ok(())
 }
 
-/// Labels a tree so that containers can read it. Symlinks are not followed.
+/// Labels a tree so that containers can read it, if the host has `SELinux`. Symlinks are not followed.
+pub(super) fn label_for_containers(path: &Path) -> io::Result<()> {
+    if Path::new(SELINUX_SWITCH).exists() { label(path) } else { Ok(()) }
+}
+
 fn label(path: &Path) -> io::Result<()> {
     lsetxattr(path, "security.selinux", SHARED_LABEL, XattrFlags::empty())?;
     if path.symlink_metadata()?.is_dir() {

@@ -19,6 +19,7 @@ use postroad_actors::ports::{
     engine::{EngineError, ReplicaId},
     original::{StorageTask, Writer},
 };
+use postroad_api::types::storage::Filling;
 use postroad_cluster::{id::Name, workload::container::PinnedImage};
 use rustix::{
     fs::{AtFlags, CWD, FileType, Mode, OFlags, RenameFlags, fchmod, mkdirat, openat, renameat_with, statat, syncfs},
@@ -27,9 +28,9 @@ use rustix::{
 use serde_json::{Value, json};
 
 use super::{
-    archive::{self, COMPARED_MAX, FILL_BYTES_MAX, ROOT},
-    refill,
+    archive::{self, FILES_BYTES_MAX, ROOT},
     request::{declared, has_volume},
+    seed,
     users::is_live,
 };
 use crate::workload::docker::{
@@ -89,7 +90,7 @@ impl Storage<'_> {
                 on_disk(move || lasting.place(Path::new(&path), is_filled).map(|()| Value::Null)).await
             }
             StorageTask::Compare { path, digests } => {
-                on_disk(move || Ok(json!(differing(Path::new(&path), digests)))).await
+                on_disk(move || Ok(json!(seed::differing(Path::new(&path), digests)))).await
             }
             StorageTask::Read { path } => {
                 on_disk(move || archive::for_definition(Path::new(&path)).map(Value::from)).await
@@ -98,15 +99,13 @@ impl Storage<'_> {
             StorageTask::Measure(_) => Err(EngineError::refused("data is measured by the node, not by its engine")),
             StorageTask::Filling { workload, path } => {
                 let lasting = lasting(workload);
-                on_disk(move || Ok(json!(refill::inspect(&lasting, Path::new(&path))))).await
+                on_disk(move || Ok(json!(lasting.inspect(Path::new(&path))))).await
             }
-            StorageTask::Refill { workload, path, base64, is_forced } => {
-                let packed = BASE64
-                    .decode(base64.as_bytes())
-                    .map_err(|_| EngineError::refused("the uploaded data is corrupt"))?;
-                let lasting = lasting(workload);
-                on_disk(move || refill::deploy(&lasting, Path::new(&path), &packed, is_forced).map(|()| Value::Null))
-                    .await
+            StorageTask::Refill { path, .. } => Err(EngineError::refused(format!(
+                "this command would overwrite files in {path}, which is data. Upgrade postroad on your machine"
+            ))),
+            StorageTask::FileNames { image, offset } => {
+                Ok(json!(self.images.file_names(&image, offset).await?.map(|part| BASE64.encode(&part))))
             }
             StorageTask::BusyPorts { workload, ports: requested } => {
                 ports::find_busy(self.client, &workload, &requested).await.map(|busy| json!(busy))
@@ -203,12 +202,6 @@ async fn on_disk(work: impl FnOnce() -> io::Result<Value> + Send + 'static) -> R
     done.flatten().map_err(|error| EngineError::refused(error.to_string()))
 }
 
-fn differing(root: &Path, digests: BTreeMap<String, String>) -> Option<Vec<String>> {
-    let all = digests.into_iter().take(COMPARED_MAX);
-    let others = all.filter(|(name, digest)| archive::digest(root, name).as_ref() != Some(digest));
-    root.exists().then(|| others.map(|(name, _)| name).collect())
-}
-
 /// The persistent directory for a workload's relative bind mounts. Containers can write to it, so symlinks are never
 /// followed.
 pub(crate) struct PersistentDirectory {
@@ -221,14 +214,14 @@ impl PersistentDirectory {
         self.all.join(self.workload.as_str())
     }
 
-    pub(super) fn incoming(&self, extension: &str) -> io::Result<PathBuf> {
+    fn incoming(&self, extension: &str) -> io::Result<PathBuf> {
         DirBuilder::new().recursive(true).mode(0o700).create(self.all.join(INCOMING))?;
         Ok(self.all.join(INCOMING).join(format!("{}.{extension}", self.workload)))
     }
 
     /// Opens the parent directory of `path`, and returns it along with the file name. If `makes` is set, missing
     /// parents are created.
-    pub(super) fn parent<'a>(&self, path: &'a Path, makes: bool) -> io::Result<(OwnedFd, &'a OsStr)> {
+    fn parent<'a>(&self, path: &'a Path, makes: bool) -> io::Result<(OwnedFd, &'a OsStr)> {
         let outside = || io::Error::other(format!("{} is not in {}", path.display(), self.directory().display()));
         let within = path.strip_prefix(&self.all).ok().filter(|within| within.starts_with(self.workload.as_str()));
         let within = within.filter(|within| within.components().all(|part| matches!(part, Component::Normal(_))));
@@ -260,11 +253,19 @@ impl PersistentDirectory {
         }
     }
 
+    /// Describes a mount, or returns `None` if the path is missing or is outside the workload's directory.
+    fn inspect(&self, path: &Path) -> Option<Filling> {
+        let (above, name) = self.parent(path, false).ok()?;
+        // A container may have replaced the path with a symlink or a pipe.
+        let flags = OFlags::RDONLY | OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::CLOEXEC;
+        seed::inspect(&openat(above, name, flags, Mode::empty()).ok()?.into(), path)
+    }
+
     pub(super) fn upload(&self, offset: u64, bytes: &[u8]) -> io::Result<()> {
         let path = self.incoming("tar.gz")?;
         let file = OpenOptions::new().write(true).create(true).truncate(offset == 0).open(path)?;
         // Allow a margin above the limit, because compression can make the data slightly larger.
-        if offset != file.metadata()?.len() || offset > FILL_BYTES_MAX + (FILL_BYTES_MAX >> 6) {
+        if offset != file.metadata()?.len() || offset > FILES_BYTES_MAX + (FILES_BYTES_MAX >> 6) {
             return Err(io::Error::other(
                 "another command is uploading files for this workload, or the upload is too large",
             ));
@@ -279,7 +280,7 @@ impl PersistentDirectory {
         let placed = self.parent(path, true).and_then(|(above, name)| {
             if is_filled {
                 archive::unpack(GzDecoder::new(File::open(&packed)?), &draft, true)?;
-                refill::mark_first(&draft.join(ROOT));
+                seed::mark(&draft.join(ROOT));
                 syncfs(&above)?;
                 renameat_with(CWD, draft.join(ROOT), &above, name, RenameFlags::NOREPLACE)?;
             } else {
@@ -293,7 +294,7 @@ impl PersistentDirectory {
 }
 
 /// Creates a directory with the mode that Docker gives a missing bind mount source, and opens it.
-pub(super) fn create_directory(parent: &OwnedFd, name: &OsStr) -> Result<OwnedFd, Errno> {
+fn create_directory(parent: &OwnedFd, name: &OsStr) -> Result<OwnedFd, Errno> {
     let mode = Mode::from_raw_mode(0o755);
     mkdirat(parent, name, mode)?;
     let directory = open_directory(parent, name)?;

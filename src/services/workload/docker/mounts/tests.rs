@@ -11,7 +11,7 @@ use postroad_actors::ports::engine::Gate;
 use tar::{Builder, EntryType, Header};
 use tempfile::TempDir;
 
-use super::{archive, request::fill, storage::PersistentDirectory};
+use super::{archive, request::fill, seed, storage::PersistentDirectory};
 
 fn local(directory: &Path) -> &Path {
     fs::create_dir_all(directory.join("sub")).unwrap();
@@ -41,7 +41,7 @@ fn persistent_directory_is_filled_once_and_paths_cannot_escape_it() {
     let mode = |name: &str| fs::metadata(path.join(name)).unwrap().mode() & 0o7777;
     assert_eq!((lasting.has(&path).unwrap(), mode(""), mode("sub/run.sh")), (true, 0o711, 0o750));
     assert_eq!(fs::read_link(path.join("link")).unwrap(), Path::new("/nowhere"));
-    assert_eq!(archive::digests(&path), archive::digests(&from));
+    assert_eq!(seed::digests(&path), seed::digests(&from));
 
     fs::write(from.join("sub/run.sh"), "two").unwrap();
     send(&lasting, &from);

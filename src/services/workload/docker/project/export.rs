@@ -38,13 +38,14 @@ const FILE: &str = "compose.yaml";
 const TAG: &str = "exported";
 
 /// Writes the project to a directory, and returns the path of its Compose file. `pinned` holds the engine's image
-/// names.
+/// names, and `unpacked` the files of large `config` mounts.
 pub(crate) async fn export(
     client: &Client,
     plan: &ContainerPlan,
     pinned: &BTreeMap<String, String>,
     info: &EngineInfo,
     directory: &Path,
+    unpacked: &Path,
 ) -> Result<String, EngineError> {
     let failed = |error: io::Error| EngineError::refused(format!("could not write {}: {error}", directory.display()));
     let name = naming::desired_project(plan);
@@ -61,7 +62,8 @@ pub(crate) async fn export(
     let files = directory.join("files");
     let gate = Gate { directory: files.display().to_string(), ..Gate::default() };
     let labels = BTreeMap::new();
-    let setup = Setup { name, labels, epoch: Epoch(1), gate: Some(&gate), plan: &plan, images: &images, info };
+    let setup =
+        Setup { name, labels, epoch: Epoch(1), gate: Some(&gate), plan: &plan, images: &images, unpacked, info };
     let project = creation::project(&setup)?;
 
     if files.exists() {
