@@ -34,6 +34,24 @@ const PROXY_ONLY_HEADERS: [&str; 6] = [
     "x-forwarded-ssl",
 ];
 
+/// Further headers from which frameworks take the client's address. A proxy sets at most a few of them and passes on
+/// the others as the client sent them, so they are forwarded only if they agree with [`Origin::client`].
+const CLIENT_ADDRESS_HEADERS: [&str; 13] = [
+    "cf-connecting-ip",
+    "client-ip",
+    "fastly-client-ip",
+    "fly-client-ip",
+    "forwarded-for",
+    "true-client-ip",
+    "x-appengine-user-ip",
+    "x-azure-clientip",
+    "x-client-ip",
+    "x-cluster-client-ip",
+    "x-envoy-external-address",
+    "x-forwarded",
+    "x-original-forwarded-for",
+];
+
 /// The longest request id that is taken from a trusted proxy.
 const REQUEST_ID_BYTES_MAX: usize = 128;
 
@@ -47,6 +65,8 @@ pub(super) struct Origin {
     /// The request id, which identifies the request in both the application's log and the access log.
     pub(super) id: HeaderValue,
     host: Option<Host>,
+    /// How many entries at the end of `X-Forwarded-For` were written by trusted proxies. The client chose the others.
+    trusted_entries: usize,
 }
 
 impl Origin {
@@ -54,23 +74,26 @@ impl Origin {
         let mut address = client.address;
         let mut is_secure = client.has_tls;
         let mut id = None;
+        let mut trusted_entries = 0;
         if client.is_proxy {
             // Each proxy appends the address that it sees, so the last address that is not a trusted proxy is the
             // client.
             for named in elements(headers, FORWARDED_FOR).rev().map_while(parse_address) {
                 address = named;
+                trusted_entries += 1;
                 if !client.policy.trusted.contains(named) {
                     break;
                 }
             }
-            // In a chain of proxies, the first one saw the client's protocol.
-            if let Some(protocol) = elements(headers, FORWARDED_PROTO).next() {
+            // The first of the trusted proxies saw the client's protocol.
+            if let Some(protocol) = last_elements(headers, FORWARDED_PROTO, trusted_entries.max(1)).next() {
                 is_secure = is_one_of(protocol, &["https", "wss"]);
             }
             let is_usable = |id: &&HeaderValue| (1..=REQUEST_ID_BYTES_MAX).contains(&id.len()) && id.to_str().is_ok();
             id = headers.get(REQUEST_ID).filter(is_usable).cloned();
         }
-        Self { client: address, is_secure, id: id.unwrap_or_else(|| client.policy.next_request_id()), host }
+        let id = id.unwrap_or_else(|| client.policy.next_request_id());
+        Self { client: address, is_secure, id, host, trusted_entries }
     }
 
     /// Returns the request's host name without the port, or an empty string if it has none.
@@ -116,6 +139,18 @@ fn elements(headers: &HeaderMap, name: HeaderName) -> impl DoubleEndedIterator<I
     all.map(<[u8]>::trim_ascii).filter(|element| !element.is_empty())
 }
 
+/// Iterates over the last `count` elements of a list header.
+fn last_elements(headers: &HeaderMap, name: HeaderName, count: usize) -> impl Iterator<Item = &[u8]> {
+    let surplus = elements(headers, name.clone()).count().saturating_sub(count);
+    elements(headers, name).skip(surplus)
+}
+
+/// Joins elements into the value of a list header.
+fn list<'a>(elements: impl Iterator<Item = &'a [u8]>) -> HeaderValue {
+    let parts: Vec<&[u8]> = elements.flat_map(|element| [&b", "[..], element]).skip(1).collect();
+    concatenated(&parts)
+}
+
 fn is_one_of(element: &[u8], words: &[&str]) -> bool {
     words.iter().any(|word| element.eq_ignore_ascii_case(word.as_bytes()))
 }
@@ -149,8 +184,7 @@ pub(super) fn requested_upgrade(head: &Parts) -> Option<HeaderValue> {
         && head.version != Version::HTTP_2
         && elements(headers, header::CONNECTION).any(|option| is_one_of(option, &["upgrade"]));
     let protocols = is_wanted.then(|| elements(headers, header::UPGRADE))?.filter(|protocol| may_switch_to(protocol));
-    let parts: Vec<&[u8]> = protocols.flat_map(|protocol| [&b", "[..], protocol]).skip(1).collect();
-    (!parts.is_empty()).then(|| concatenated(&parts))
+    Some(list(protocols)).filter(|protocols| !protocols.is_empty())
 }
 
 /// Whether an `Upgrade` header names only the WebSocket protocol.
@@ -191,20 +225,44 @@ fn remove_where(headers: &mut HeaderMap, should_remove: impl Fn(&str) -> bool) {
     }
 }
 
-/// Whether the sender is not allowed to set this header. Many applications treat `X_Real_IP` as `X-Real-IP`.
+/// Whether `name` is one of the `known` names. Many applications treat `X_Real_IP` as `X-Real-IP`.
+fn is_among(name: &str, known: &[&str]) -> bool {
+    let plain = || name.bytes().map(|byte| if byte == b'_' { b'-' } else { byte });
+    known.iter().any(|known| known.len() == name.len() && plain().eq(known.bytes()))
+}
+
+/// Whether the sender is not allowed to set this header.
 fn is_spoofable(name: &str, is_from_proxy: bool) -> bool {
-    let spells = |known: &&str| {
-        let plain = name.bytes().map(|byte| if byte == b'_' { b'-' } else { byte });
-        known.len() == name.len() && plain.eq(known.bytes())
-    };
     name.starts_with(['f', 'x'])
-        && (RESERVED_HEADERS.iter().any(spells)
-            || PROXY_ONLY_HEADERS.iter().any(spells) && (!is_from_proxy || name.contains('_')))
+        && (is_among(name, &RESERVED_HEADERS)
+            || is_among(name, &PROXY_ONLY_HEADERS) && (!is_from_proxy || name.contains('_')))
+}
+
+/// Removes the [`CLIENT_ADDRESS_HEADERS`] that contain anything other than the client's address.
+fn remove_false_addresses(headers: &mut HeaderMap, client: IpAddr) {
+    let is_false = |(name, value): &(&HeaderName, &HeaderValue)| {
+        is_among(name.as_str(), &CLIENT_ADDRESS_HEADERS) && parse_address(value.as_bytes()) != Some(client)
+    };
+    while let Some(name) = headers.iter().find(is_false).map(|(name, _)| name.clone()) {
+        headers.remove(name);
+    }
+}
+
+/// Cuts each of the [`PROXY_ONLY_HEADERS`] to its last entries, because each trusted proxy appends at most one.
+fn remove_untrusted_entries(headers: &mut HeaderMap, proxies: usize) {
+    for name in PROXY_ONLY_HEADERS.map(HeaderName::from_static) {
+        if elements(headers, name.clone()).nth(proxies).is_some() {
+            let trusted = list(last_elements(headers, name.clone(), proxies));
+            headers.insert(name, trusted);
+        }
+    }
 }
 
 /// Removes forbidden fields from request trailers, because some applications merge trailers into the headers.
 pub(super) fn clean_trailers(trailers: &mut HeaderMap) {
-    remove_where(trailers, |name| name == "host" || is_spoofable(name, false));
+    remove_where(trailers, |name| {
+        name == "host" || is_spoofable(name, false) || is_among(name, &CLIENT_ADDRESS_HEADERS)
+    });
 }
 
 /// Rewrites a request's headers for the replica. `Via` is not added, because nginx does not compress responses to
@@ -216,12 +274,15 @@ pub(super) fn rewrite_request(head: &mut Parts, client: &Client, origin: &Origin
     let (address, chain) = if origin.client == client.address {
         (client.address_text.clone(), client.address_text.clone())
     } else {
-        let before = elements(headers, FORWARDED_FOR).flat_map(|element| [element, &b", "[..]]);
-        let chain: Vec<&[u8]> = before.chain([client.address_text.as_bytes()]).collect();
-        (address_text(origin.client), concatenated(&chain))
+        let trusted = last_elements(headers, FORWARDED_FOR, origin.trusted_entries);
+        (address_text(origin.client), list(trusted.chain([client.address_text.as_bytes()])))
     };
     remove_hop_by_hop(headers);
     remove_where(headers, |name| name == "expect" || is_spoofable(name, client.is_proxy));
+    remove_false_addresses(headers, origin.client);
+    if client.is_proxy {
+        remove_untrusted_entries(headers, origin.trusted_entries.max(1));
+    }
     join_cookies(headers);
     // Otherwise the map would grow and rehash twice below.
     headers.reserve(RESERVED_HEADERS.len() + 2);
@@ -295,6 +356,7 @@ mod tests {
             ("x_forwarded_for", "10.9.9.9"),
             ("x-forwarded_port", "555"),
             ("x-real_ip", "10.9.9.9"),
+            ("true-client-ip", "10.9.9.9"),
         ];
         let (origin, headers) = passed(STRANGER, &claimed);
         assert_eq!((origin.client.to_string().as_str(), origin.is_secure, origin.id.len()), (STRANGER, false, 16));
@@ -308,7 +370,7 @@ mod tests {
             (origin.client.to_string().as_str(), origin.is_secure, origin.id_text()),
             ("192.0.2.8", true, "own")
         );
-        assert_eq!(headers["x-forwarded-for"], "6.6.6.6, 192.0.2.8, 10.0.0.2, 10.0.0.1");
+        assert_eq!(headers["x-forwarded-for"], "192.0.2.8, 10.0.0.2, 10.0.0.1");
         assert!(headers["x-forwarded-port"] == "444" && !headers.keys().any(|name| name.as_str().contains('_')));
 
         let mut trailers = head(&claimed).headers;
@@ -331,11 +393,55 @@ mod tests {
             assert_eq!(passed(PROXY, &sent).1["x-real-ip"], expected, "{lines:?}");
         }
         for (protocols, expected) in [("https, https", "https"), ("HTTPS,http", "https"), ("http, https", "http")] {
-            assert_eq!(passed(PROXY, &[("x-forwarded-proto", protocols)]).1["x-forwarded-proto"], expected);
+            let sent = [("x-forwarded-for", "192.0.2.8, 10.0.0.2"), ("x-forwarded-proto", protocols)];
+            assert_eq!(passed(PROXY, &sent).1["x-forwarded-proto"], expected);
         }
         let (_, headers) = passed(PROXY, &[("x-forwarded-for", "2001:db8::1"), ("via", "2 cdn")]);
         assert_eq!(headers["forwarded"], "for=\"[2001:db8::1]\";host=\"example.org:8080\";proto=http");
         assert_eq!(headers.get_all("via").iter().collect::<Vec<_>>(), ["2 cdn"]);
+    }
+
+    #[test]
+    fn entries_from_before_the_trusted_proxies_are_not_passed_on() {
+        for (lines, expected) in [
+            (&["6.6.6.6, 192.0.2.8"][..], "192.0.2.8, 10.0.0.1"),
+            (&["6.6.6.6", "192.0.2.8", "10.0.0.2"], "192.0.2.8, 10.0.0.2, 10.0.0.1"),
+            (&["10.0.0.9, 192.0.2.8"], "192.0.2.8, 10.0.0.1"),
+            (&["<script>,, 192.0.2.8"], "192.0.2.8, 10.0.0.1"),
+            (&["6.6.6.6, unknown, 10.0.0.2"], "10.0.0.2, 10.0.0.1"),
+            (&["6.6.6.6, unknown"], PROXY),
+        ] {
+            let sent: Vec<_> = lines.iter().map(|line| ("x-forwarded-for", *line)).collect();
+            let (_, headers) = passed(PROXY, &sent);
+            assert_eq!(headers.get_all("x-forwarded-for").iter().collect::<Vec<_>>(), [expected], "{lines:?}");
+        }
+        for (name, sent, expected) in [
+            ("forwarded", "for=6.6.6.6, for=192.0.2.8", "for=192.0.2.8;host=\"example.org:8080\";proto=http"),
+            ("x-forwarded-host", "evil.example, example.org", "example.org:8080"),
+            ("x-forwarded-proto", "https, http", "http"),
+            ("x-forwarded-port", "666, 80", "80"),
+            ("x-forwarded-prefix", "//evil.example, /shop", "/shop"),
+        ] {
+            let (_, headers) = passed(PROXY, &[("x-forwarded-for", "6.6.6.6, 192.0.2.8"), (name, sent)]);
+            assert_eq!(headers.get_all(name).iter().collect::<Vec<_>>(), [expected], "{name}");
+        }
+    }
+
+    #[test]
+    fn other_address_headers_are_passed_on_only_if_they_name_the_client() {
+        for name in ["cf-connecting-ip", "client-ip", "true-client-ip", "x-client-ip", "x_client_ip"] {
+            for (peer, values, is_kept) in [
+                (STRANGER, &["192.0.2.8"][..], false),
+                (PROXY, &["6.6.6.6"], false),
+                (PROXY, &["6.6.6.6, 192.0.2.8"], false),
+                (PROXY, &["192.0.2.8", "6.6.6.6"], false),
+                (PROXY, &["192.0.2.8"], true),
+            ] {
+                let mut sent = vec![("x-forwarded-for", "192.0.2.8")];
+                sent.extend(values.iter().map(|value| (name, *value)));
+                assert_eq!(passed(peer, &sent).1.contains_key(name), is_kept, "{name}: {values:?} from {peer}");
+            }
+        }
     }
 
     #[test]

@@ -165,6 +165,22 @@ fn paths_pass_however_http2_encodes_them(port: u16) {
 }
 
 #[test]
+fn entries_that_a_client_forged_before_a_trusted_proxy_are_removed() {
+    let Some(site) = IngressSite::start("trusted_proxies = \"127.0.0.1\"") else { return };
+    site.add("site", &["http://*"]);
+    // This is what a proxy sends if it appends to the client's headers.
+    let sent = "X-Forwarded-For: 6.6.6.6, 192.0.2.8\r\nForwarded: for=6.6.6.6, for=192.0.2.8\r\n\
+                X-Forwarded-Proto: https, http\r\nTrue-Client-IP: 6.6.6.6\r\n";
+    let response = CurlResponse::read(&mut site.send(1, format!("GET / HTTP/1.1\r\nHost: a\r\n{sent}\r\n")));
+    let headers = &response.json()["headers"];
+    assert!(!headers.to_string().contains("6.6.6.6"), "{headers}");
+    assert!(
+        headers["x-forwarded-for"] == "192.0.2.8, 127.0.0.1" && headers["x-forwarded-proto"] == "http",
+        "{headers}"
+    );
+}
+
+#[test]
 fn only_trusted_proxies_can_set_client_address() {
     let Some(site) = IngressSite::start("proxy_protocol_from = \"127.0.0.9\"\nclient_requests_max = 2") else { return };
     site.add("site", &["http://*"]);
