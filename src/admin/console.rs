@@ -11,6 +11,7 @@
 //! - [`actions`]: console actions, the tokens that authorize them, and their audit log
 //! - `operate`: the operations on the pages, which run commands
 //! - `sessions`: the session keys of `console --web`
+//! - `locked_file`: changes to the files of tokens and session keys
 //! - [`server`]: the HTTP server and its routes
 //! - [`listener`]: connections, TLS and token authentication
 //! - `gate`: pauses new connections during a handover
@@ -24,6 +25,7 @@ mod gate;
 pub mod grid;
 pub mod html;
 pub mod listener;
+mod locked_file;
 pub mod metrics;
 #[doc(hidden)]
 pub mod operate;

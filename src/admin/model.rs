@@ -27,6 +27,7 @@ pub mod node_stats;
 pub mod overview;
 pub mod query;
 pub mod state;
+pub(crate) mod summary;
 #[doc(hidden)]
 pub mod survival;
 pub mod topology;

@@ -126,10 +126,11 @@ fn api(context: &Context, key: Option<&DeployKey>) -> Result<UnixStream, Failure
     })
 }
 
-/// Connects to the console. Also returns the greeting data, which includes the URL scheme.
+/// Connects to the console. Also returns the greeting data, which includes the URL scheme and the node's release.
 fn console(context: &Context) -> Result<(OwnedFd, Value), Failure> {
     let (stream, scheme) = own_console(context)?;
-    Ok((stream.into(), json!({ "scheme": scheme, "contact": contact(context)? })))
+    let release = context.call(endpoint::STATS_PAGE.request()).ok().map(|(stats, _)| stats.version);
+    Ok((stream.into(), json!({ "scheme": scheme, "release": release, "contact": contact(context)? })))
 }
 
 /// Connects to the console of this host's node. Also returns its scheme, `http` or `https`.

@@ -1,19 +1,18 @@
 //! `postroad console`: opens the console in the terminal or in a browser.
 
 mod browser;
-mod sockets;
 mod web;
 
 use std::io::{IsTerminal, stdin, stdout};
 
 use clap::Args;
 use postroad_admin::console::{
-    actions::{ActionFiles, Role},
+    actions::{ActionFiles, Revoked, Role},
     terminal,
 };
 use postroad_api::endpoint;
 use postroad_cluster::id::Name;
-use postroad_host::output::{errors::Failure, result::Output};
+use postroad_host::output::{errors::Failure, format::plural, result::Output};
 use serde_json::json;
 
 use super::Context;
@@ -22,9 +21,9 @@ use super::Context;
 #[derive(Debug, Args)]
 #[command(after_help = "Example: postroad console\n\n\
                         Press ? for keyboard shortcuts. Every node can show the whole cluster. The node also serves \
-                        the same pages to browsers at console.listen, by default http://127.0.0.1:9440. From \
-                        another machine, use --web with a context, or set console.certificate and use a token with \
-                        the read role.")]
+                        the same pages to browsers at console.listen, by default http://127.0.0.1:9440. Without a \
+                        token or the URL from --web, it shows only names and states. From another machine, use --web \
+                        with a context, or set console.certificate and use a token with the read role.")]
 pub struct Command {
     /// The node to show first [default: the node on this host]
     #[arg(long, value_name = "NAME")]
@@ -35,7 +34,11 @@ pub struct Command {
     /// Create a token with this name for the browser console, and print it once
     #[arg(long, value_name = "NAME", conflicts_with = "on")]
     make_token: Option<Name>,
-    /// The token's permissions: read allows viewing from other machines, act adds the forms on the Audit page, and
+    /// Revoke the token with this name on this host, and the --web URLs of the user with this name. Their open pages
+    /// and logs stop within seconds
+    #[arg(long, value_name = "NAME", conflicts_with_all = ["on", "web", "make_token"])]
+    revoke_token: Option<Name>,
+    /// The token's permissions: read allows viewing the pages, act adds the forms on the Audit page, and
     /// operate adds logs and all buttons
     #[arg(long, value_enum, value_name = "ROLE", default_value_t = Role::Act, requires = "make_token")]
     role: Role,
@@ -49,6 +52,9 @@ impl Command {
     pub fn run(&self, context: &Context) -> Result<Output, Failure> {
         if let Some(name) = &self.make_token {
             return make_token(context, name, self.role);
+        }
+        if let Some(name) = &self.revoke_token {
+            return revoke_token(context, name);
         }
         if self.web {
             return web::open(context);
@@ -70,13 +76,27 @@ fn make_token(context: &Context, name: &Name, role: Role) -> Result<Output, Fail
     let _owner = postroad_host::system::owner::act_as(&config.node.data)?;
     let acting = ActionFiles::within(&config.node.data);
     let token = acting.make_token(name, role)?;
-    let file = acting.tokens.display();
     let off =
         "the Audit page is read-only on this node. To enable its actions, start the node with console.act = \"on\"";
-    let human = format!(
-        "{token}\nThis token will not be shown again. To revoke it, delete the line with its hash from {file}."
-    );
+    let human =
+        format!("{token}\nThis token will not be shown again. To revoke it: postroad console --revoke-token {name}");
     let warnings = (role == Role::Act && !config.console.act).then(|| off.to_owned());
     Ok(Output::new(json!({ "name": name, "role": role.as_str(), "token": token, "file": acting.tokens }), human)
         .warn(warnings))
+}
+
+fn revoke_token(context: &Context, name: &Name) -> Result<Output, Failure> {
+    let data = context.load_config()?.config.node.data;
+    let _owner = postroad_host::system::owner::act_as(&data)?;
+    let Revoked { tokens, keys } = ActionFiles::within(&data).revoke(name)?;
+    let mut lines = Vec::new();
+    if tokens > 0 {
+        lines.push(format!(
+            "Revoked the token {name} on this host. If you copied it to other hosts, revoke it there too."
+        ));
+    }
+    if keys > 0 {
+        lines.push(format!("Revoked {} that console --web created for {name}.", plural(keys as u64, "URL")));
+    }
+    Ok(Output::new(json!({ "name": name, "tokens": tokens, "keys": keys }), lines.join("\n")))
 }

@@ -101,6 +101,7 @@ pub const WITH_ARGUMENT: &[(&str, &str, Reach)] = &[
     ("actor", "on", Cluster),
     ("config check", "file", Here),
     ("console", "make_token", Host),
+    ("console", "revoke_token", Host),
     ("join", "run", HostOnly),
     ("leave", "forget", Host),
     ("restore", "check", Here),

@@ -146,7 +146,7 @@ fn revoke(context: &Context, token: &str) -> Result<Output, Failure> {
         Err(_) if token.strip_prefix("token-").is_some_and(|number| number.parse::<u64>().is_ok()) => token.to_owned(),
         Err(_) => {
             return Err(Failure::usage("expected a token or a token id, such as token-123")
-                .hint("To list the tokens: postroad token list"));
+                .hint("To list the join tokens: postroad token list. For a console token: postroad console --revoke-token NAME"));
         }
     };
     let mut output = context.send(endpoint::TOKEN_REVOKE.request(&id))?;

@@ -22,6 +22,7 @@ use std::{
     time::{Duration, Instant},
 };
 
+use postroad_admin::console::actions::{self, ActionFiles};
 use postroad_host::output::{errors::Failure, progress::ProgressOutput, result::Output};
 use postroad_runtime::locks::lock;
 use postroad_services::media::dial::Dialer;
@@ -149,7 +150,10 @@ impl<'a> Demo<'a> {
             Failure::failed("DEMO_NO_PORTS", format!("could not listen for the page on 127.0.0.1: {error}"))
         })?;
         let page = self.progress.style().heading(format!("http://{address}/"));
-        let console = &self.page.console;
+        // Only the terminal gets the token, because every user of this machine can read the demo's page.
+        let tokens = ActionFiles::within(&self.cluster.fleet.member(FIRST)?.data);
+        let token = tokens.make_token(&"demo".parse().expect("valid name"), actions::Role::Read)?;
+        let console = format!("{}#key={token}", self.page.console);
         self.progress.line(format!("\nWatch it and kill its relay:  {page}\nCluster console:              {console}"));
         self.progress.line("Ctrl-C stops everything.\n");
         Ok(())

@@ -7,7 +7,7 @@ use std::{
 };
 
 use postroad_test_support::{
-    console::request,
+    console::{reader_url, request},
     hosts::{self, Hosts},
     media_commands::{ALONE, assert_has, file, printed, start_alone},
     ports,
@@ -111,6 +111,7 @@ fn a_table_is_published_compared_and_restored() {
     // Such a node has no admin port, so the command asks the node itself.
     assert_eq!(hosts.cli(WEB, "balancer status").done()["relays"][0]["name"], "fra");
     until_it_has(|| printed(&hosts, WEB, "status"), &["media     table v"]);
+    let console = reader_url(&hosts, WEB, console);
     let page = |path| request(&console, "GET", path, "").2;
     until_it_has(|| page("/media"), &["<svg class=\"versions\"", &hosts.address(ALONE), "published: final"]);
     until_it_has(|| page("/metrics"), &["\npostroad_media_table_age_seconds ", "{relay=\"fra\",state=\"up\"}"]);

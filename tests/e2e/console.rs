@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 
 use postroad_test_support::{
     browser::{Browser, Mode},
-    console::{all_are_heard, json, keyboard::save_screenshot, request},
+    console::{all_are_heard, json, keyboard::save_screenshot, open_page, origin_and_token, request},
     demo::DemoFleet,
     programs::there,
     wait::eventually,
@@ -70,7 +70,7 @@ fn the_console_shows_a_running_cluster_to_browsers_terminals_and_scripts() {
         keys(browser, &console);
         traces::time_travel(browser, &console);
         traces::timeline(browser, &console, &trace);
-        without_scripts(browser, &console);
+        without_scripts(&console);
         silence(browser, &fleet, &console, &trace);
     }
     if there("tmux") {
@@ -216,7 +216,7 @@ fn check_pages(browser: &mut Browser, console: &str, pages: &[(&str, &str)]) {
             for width in [1_400, 390] {
                 let mode = Mode { dark, width, height: 900 };
                 browser.mode(mode);
-                browser.open(&format!("{console}{path}"));
+                open_page(browser, console, path);
                 eventually(&format!("{path} is shown"), || {
                     browser.number("return document.querySelector('main').innerText.length") > 20.0
                 });
@@ -245,7 +245,7 @@ fn check_pages(browser: &mut Browser, console: &str, pages: &[(&str, &str)]) {
 /// Every page can be reached with the keyboard, and filters are kept in the URL.
 fn keys(browser: &mut Browser, console: &str) {
     browser.mode(Mode { dark: false, width: 1_400, height: 900 });
-    browser.open(&format!("{console}/"));
+    open_page(browser, console, "/");
     browser.run("window.here = 1");
     browser.keys("j");
     let marked = browser.text("return document.querySelector('tr.at').dataset.row");
@@ -274,9 +274,13 @@ fn keys(browser: &mut Browser, console: &str) {
     assert!(browser.number("return window.here || 0") > 0.0, "the page should not have reloaded");
 }
 
-/// Pages work without JavaScript, using links and forms.
-fn without_scripts(browser: &mut Browser, console: &str) {
+/// Pages work without JavaScript, using links and forms. The token is the browser's password.
+fn without_scripts(console: &str) {
+    let (origin, token) = origin_and_token(console);
+    let mut browser = Browser::start();
+    browser.mode(Mode { dark: false, width: 1_400, height: 900 });
     browser.scripts(false);
+    browser.open(&format!("{}/sign-in", origin.replace("://", &format!("://reader:{token}@"))));
     for path in
         ["/", "/actors?node=web", "/tree?node=fra", "/actor/node/control?node=web", "/topology", "/explain", "/act"]
     {
@@ -284,7 +288,8 @@ fn without_scripts(browser: &mut Browser, console: &str) {
         assert_eq!(status, 200, "{path}");
         let follows = body.contains("<noscript><meta http-equiv=\"refresh\"");
         assert!(follows == (path != "/act") && body.contains("<main"), "{path}");
-        browser.open(&format!("{console}{path}"));
+        browser.open(&format!("{origin}{path}"));
+        assert_eq!(browser.run("return document.querySelector('.public')"), Value::Null, "{path}");
         let write_screenshot = browser.screenshot_png();
         assert!(
             write_screenshot.len() > 20_000,
@@ -292,7 +297,6 @@ fn without_scripts(browser: &mut Browser, console: &str) {
             write_screenshot.len()
         );
     }
-    browser.scripts(true);
 }
 
 /// An unresponsive node is greyed out and shown with the age of its data. Its last pages are still available, and no
@@ -304,7 +308,7 @@ fn silence(browser: &mut Browser, fleet: &DemoFleet, console: &str, trace: &str)
     for page in ["/tree?node=par", "/actors?node=par"] {
         json(console, page);
     }
-    browser.open(&format!("{console}/"));
+    open_page(browser, console, "/");
     for process in stopped {
         kill_process(process, Signal::STOP).unwrap();
     }
@@ -333,7 +337,7 @@ fn silence(browser: &mut Browser, fleet: &DemoFleet, console: &str, trace: &str)
     });
     check_pages(browser, console, &DEGRADED_PAGES);
     browser.mode(Mode { dark: false, width: 1_400, height: 900 });
-    browser.open(&format!("{console}/"));
+    open_page(browser, console, "/");
     browser.run("window.here = 1");
     // The node's steps are missing from the request's timeline, but the timeline is still shown.
     let page = json(console, &format!("/trace/{trace}"));

@@ -7,7 +7,7 @@ use std::net::TcpStream;
 
 use postroad_test_support::{
     browser::Browser,
-    console::{act, all_are_heard, json, operator::Caller, request},
+    console::{act, all_are_heard, json, open_page, operator::Caller, origin_and_token, request},
     demo::DemoFleet,
     programs::there,
     wait::eventually,
@@ -120,7 +120,7 @@ fn acting(fleet: &DemoFleet, console: &str) {
 /// Fills in the action forms as a user would. Typed text must not trigger the page's keyboard shortcuts.
 fn forms(browser: &mut Browser, fleet: &DemoFleet, console: &str) {
     let token = fleet.token("control-1", "eve", "act");
-    browser.open(&format!("{console}/act"));
+    open_page(browser, console, "/act");
     browser.run("window.form = document.querySelector('form.action-form input[value=restart]').form");
     browser.run("form.on.value = 'db'; form.what.focus()");
     browser.keys("node/control");
@@ -134,7 +134,7 @@ fn forms(browser: &mut Browser, fleet: &DemoFleet, console: &str) {
         let text = browser.text("return document.querySelector('main').innerText");
         text.contains("eve by the console of control-1: restart actor node/control of db, since going by keys?")
     });
-    browser.open(&format!("{console}/act"));
+    open_page(browser, console, "/act");
     browser.run("window.form = document.querySelector('form.action-form input[value=rebalance]').form");
     browser
         .run("form.reason.value = 'by a browser'; form.token.value = 'a guess'; form.querySelector('button').click()");
@@ -159,7 +159,7 @@ fn refused_elsewhere(fleet: &DemoFleet, console: &str) {
         |token: &str, on: &str| format!("do=restart&what=node/links&on={on}&reason=from+elsewhere&token={token}");
     let page = |console: &str| request(console, "GET", "/actor/node/links?node=web", "Accept: application/json\r\n");
     eventually("the node is reachable again", || {
-        TcpStream::connect(own.trim_start_matches("http://")).is_ok()
+        TcpStream::connect(origin_and_token(&own).0.trim_start_matches("http://")).is_ok()
             && page(console).0 == 200
             && page(&own).0 == 200
             && fleet.try_pid_of("web").is_some_and(|pid| pid != old)

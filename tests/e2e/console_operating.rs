@@ -1,10 +1,11 @@
 //! Console operations: who may run them, what the audit log records, and an operator's workflow in a browser.
 
+mod access;
+
 use std::{
     fs,
     net::{TcpListener, TcpStream},
     os::unix::fs::symlink,
-    thread,
 };
 
 use postroad_admin::console::operate::operation_paths;
@@ -24,9 +25,6 @@ use serde_json::{Value, json};
 
 /// What the workload writes to its log.
 const MARKUP: &str = "<script>window.ran = 1</script><img id=made src=x>";
-
-/// The response to a wrong token is delayed by one second, and a console only lets 16 such requests wait.
-const CONCURRENT_CALLERS: usize = 14;
 
 /// Starts the control node ams-1 with the workload `api`. Its console has no settings other than its port.
 fn cluster(host_count: usize, flags: &str) -> Processes {
@@ -121,7 +119,7 @@ fn form_address(path: &str) -> String {
 /// Each request carries its form's valid stamp, so only the permission is missing.
 fn others_are_refused(hosts: &Hosts, operator: &Caller) {
     let before = workload(hosts)["changed"].clone();
-    let reader = operator.with_key("");
+    let stranger = operator.with_key("");
     let with_read = operator.with_key(&token(hosts, "reads", "read"));
     let with_act = operator.with_key(&token(hosts, "acts", "act"));
     let foreign = operator.with_origin("http://other.example");
@@ -132,9 +130,9 @@ fn others_are_refused(hosts: &Hosts, operator: &Caller) {
     let mut requests: Vec<(String, Option<String>)> = Vec::new();
     for path in operation_paths() {
         let address = form_address(&path);
-        let page = reader.get(&address).text();
+        let page = with_read.get(&address).text();
         assert!(!page.contains("be repeated") && !page.contains("&lt;http"), "{address} has the help of a flag");
-        let form = reader.open_form(&address);
+        let form = with_read.open_form(&address);
         requests.push((address, Some(form)));
     }
     for address in ["/logs/api", "/adoptable", "/answer"] {
@@ -150,7 +148,7 @@ fn others_are_refused(hosts: &Hosts, operator: &Caller) {
         None => caller.get(address).refused(403, code),
     };
     for request in &requests {
-        refuse(&reader, request, "TOKEN_MISSING");
+        refuse(&stranger, request, "TOKEN_MISSING");
         if request.1.is_some() {
             for caller in [&foreign, &next_port, &nowhere] {
                 refuse(caller, request, "CROSS_SITE");
@@ -158,12 +156,8 @@ fn others_are_refused(hosts: &Hosts, operator: &Caller) {
         }
     }
     for caller in [&with_read, &with_act] {
-        for batch in requests.chunks(CONCURRENT_CALLERS) {
-            thread::scope(|scope| {
-                for request in batch {
-                    scope.spawn(move || refuse(caller, request, "TOKEN_WRONG"));
-                }
-            });
+        for request in &requests {
+            refuse(caller, request, "TOKEN_WRONG");
         }
     }
 
@@ -272,7 +266,7 @@ fn console_is_usable_by_keyboard_on_narrow_screen() {
 fn a_reader_enters_a_token(hosts: &Hosts, reader: &mut Operator, console: &str) {
     const INPUT: &str = "dialog[open] .rights input";
     reader.browser.run("localStorage.clear()");
-    reader.browser.open(&format!("{console}/workloads/api"));
+    reader.browser.open(&format!("{console}/workloads/api#key={}", token(hosts, "kim", "read")));
     reader.await_text("header .operator", "read-only");
     reader.open_form("workload/stop", "api");
     reader.keys_at(INPUT, &token(hosts, "eve", "act"));
@@ -286,5 +280,6 @@ fn a_reader_enters_a_token(hosts: &Hosts, reader: &mut Operator, console: &str) 
     reader.await_text("dialog[open] .outcome", "Done.");
     reader.await_text("header .operator", "bob");
     assert_eq!(workload(hosts)["status"]["state"], "stopped");
-    assert_eq!(reader.browser.run("return localStorage.length"), 0, "the token should not outlive its tab");
+    let stored = reader.browser.run("return Object.values(localStorage).includes(sessionStorage.token)");
+    assert_eq!(stored, false, "the token should not outlive its tab");
 }

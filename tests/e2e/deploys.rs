@@ -4,7 +4,7 @@
 use std::{fs, os::unix::process::ExitStatusExt as _, process::Stdio};
 
 use postroad_test_support::{
-    console::request,
+    console::{reader_url, request},
     deploys::{Case, Version},
     hosts::{CommandOutput, Hosts},
     own_user,
@@ -32,7 +32,7 @@ trap 'echo $VERSION >>DIR/reloaded' HUP
 while [ -e $0 ]; do sleep 0.1; done
 ";
 
-/// Starts one node whose workload `api` has the proven revision 1. Also returns the address of its console.
+/// Starts one node whose workload `api` has the proven revision 1. Also returns the URL of its console.
 fn proven() -> (Hosts, String) {
     let mut hosts = cluster(PROGRAM);
     let console = format!("127.0.0.1:{}", free_port());
@@ -43,6 +43,7 @@ fn proven() -> (Hosts, String) {
     let flags = "--on ams-1 --mode available --drain 0 --env VERSION=1 --reload-signal HUP --prove-after 1 --detach";
     hosts.cli(0, &format!("workload add api --run {} {flags}", hosts.path("api").display())).done();
     ended(hosts.cli(0, "workload wait api"), 0, "done");
+    let console = reader_url(&hosts, 0, console);
     (hosts, console)
 }
 

@@ -2,7 +2,12 @@
 
 use std::{fs, os::unix::fs::PermissionsExt as _};
 
-use postroad_test_support::{console::request, hosts::Hosts, ports::free_address, wait::eventually};
+use postroad_test_support::{
+    console::{reader_url, request},
+    hosts::Hosts,
+    ports::free_address,
+    wait::eventually,
+};
 use rustix::process::Signal;
 use serde_json::Value;
 
@@ -46,8 +51,8 @@ fn bundle_includes_logs_of_affected_nodes_and_works_when_node_is_down() {
     eventually("the ingress listens", || hosts.log(WEB).contains("accepting HTTP requests"));
     request(&http, "GET", &format!("/reset/{SECRET}"), "");
     eventually("the request is logged", || hosts.log(WEB).contains(SECRET));
-    let (status, _, page) = request(&console, "GET", "/api/console/log", "");
-    assert_eq!(status, 404, "the log should not be served, because any local user can read the console: {page}");
+    let (status, _, page) = request(&reader_url(&hosts, WEB, console), "GET", "/api/console/log", "");
+    assert_eq!(status, 404, "the log should not be served, even with a token: {page}");
     hosts.signal(FRA, Signal::TERM);
 
     let has = |log: &Value, words: &str| log["lines"].to_string().contains(words);

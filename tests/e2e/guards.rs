@@ -4,7 +4,7 @@
 use std::fs;
 
 use postroad_test_support::{
-    console::{act, json},
+    console::{act, json, reader_url},
     hosts::Hosts,
     ports::free_port,
     wait::eventually,
@@ -53,7 +53,7 @@ fn console_restarts_never_terminate_worker() {
     let address = format!("127.0.0.1:{}", free_port());
     hosts.configure(0, &format!("[console]\nlisten = \"{address}\"\nact = \"on\"\n"));
     hosts.init_cluster();
-    let console = format!("http://{address}");
+    let console = reader_url(&hosts, 0, address);
     let output = hosts.cli(0, "console --make-token ann --role act").done();
     let form = format!("do=restart&reason=a+test&token={}", output["token"].as_str().unwrap());
     let worker = hosts.worker(0);

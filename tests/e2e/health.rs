@@ -77,7 +77,7 @@ fn health_commands_configure_explain_and_track_servers_during_failure() {
     let (status, tag, body) = get(console, "/api/health/routes/web", "");
     assert!(status == 200 && body.contains(&first.to_string()), "{status} {body}");
     assert_eq!(get(console, "/api/health/routes/web", &tag).0, 304);
-    assert_eq!(get(console, "/api/health/servers", "").0, 404, "only routes should be exposed to clients");
+    assert_eq!(get(console, "/api/health/servers", "").0, 403, "only routes should be exposed to clients");
     let waiting = std::thread::spawn(move || {
         let began = Instant::now();
         (get(console, "/api/health/routes/web?wait=30", &tag), began.elapsed())

@@ -3,7 +3,13 @@
 
 use std::{fs, process::Command};
 
-use postroad_test_support::{console::request, hosts::Hosts, ports::free_port, programs, workloads::cluster};
+use postroad_test_support::{
+    console::{reader_url, request},
+    hosts::Hosts,
+    ports::free_port,
+    programs,
+    workloads::cluster,
+};
 use rustix::process::Signal;
 use serde_json::{Value, json};
 
@@ -50,7 +56,7 @@ fn replica_log_line_is_rendered_identically_everywhere() {
 
     let failed = printed(&mut hosts.command(0, &["workload", "set", "api", "--env", "FAIL=1"]));
     assert!(failed.contains(SHOWN), "{failed}");
-    let (_, _, page) = request(&console, "GET", "/rollouts/api", "");
+    let (_, _, page) = request(&reader_url(&hosts, 0, console), "GET", "/rollouts/api", "");
     assert!(page.contains(SHOWN), "{page}");
 
     hosts.cli(0, "workload stop api").done();

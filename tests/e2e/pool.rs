@@ -7,7 +7,7 @@ use std::{
 };
 
 use postroad_test_support::{
-    console::{act, request},
+    console::{act, reader_url, request},
     echo,
     hosts::Hosts,
     ports::free_address,
@@ -178,7 +178,7 @@ fn pool_commands_explain_test_diagnose_and_safely_remove_relays() {
 
     let offline = hosts.until(AMS, "relay show par-1", |shown| shown["relay"]["removable_after"].is_u64());
     diagnose_the_dead_relay(&hosts);
-    removal_in_the_console(&hosts, &format!("http://{console}"));
+    removal_in_the_console(&hosts, &reader_url(&hosts, AMS, console));
     hosts.cli(AMS, "relay renew-certificate par-1").failed(3, "RELAY_NOT_CONNECTED");
     let early = hosts.cli(AMS, "relay remove par-1 --yes");
     let times = [&early.json["error"]["details"]["removableAfter"], &offline["relay"]["removable_after"]];

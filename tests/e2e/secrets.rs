@@ -5,7 +5,7 @@ use std::{fmt::Write as _, fs, io::Write as _, path::Path, process::Stdio};
 use postroad_cluster::workload::secret::limits::{OVERHEAD_BYTES, VALUE_BYTES_MAX};
 use postroad_test_support::{
     advised,
-    console::request,
+    console::{reader_url, request},
     hosts::{CommandOutput, Hosts},
     ports::free_address,
     wait::eventually,
@@ -219,7 +219,7 @@ fn a_secret_reaches_its_replica_and_nothing_else() {
 
     let token = hosts.token("node")["token"].as_str().unwrap().to_owned();
     let traces = [&rotated, &failed].map(|printed| printed.json["trace"].as_str().unwrap());
-    let mut places = shown(&hosts, &format!("http://{address}"), &traces);
+    let mut places = shown(&hosts, &reader_url(&hosts, 0, address), &traces);
     for (place, content) in &places {
         assert!(!forms(&ciphertext).iter().any(|form| holds(content, form)), "{place} shows the ciphertext");
         assert!(!holds(content, &token.as_bytes()[token.len() - 16..]), "{place} shows a token");

@@ -1,20 +1,12 @@
 //! A node reports its release in the same format on every interface.
 
-use std::{
-    io::{Read, Write},
-    net::{SocketAddr, TcpStream},
-    path::Path,
+use std::path::Path;
+
+use postroad_test_support::{
+    console::{reader_url, request},
+    hosts::Hosts,
+    ports,
 };
-
-use postroad_test_support::{hosts::Hosts, ports};
-
-fn get(console: SocketAddr, path: &str) -> String {
-    let mut tcp = TcpStream::connect(console).unwrap();
-    write!(tcp, "GET {path} HTTP/1.0\r\nHost: {console}\r\n\r\n").unwrap();
-    let mut response = String::new();
-    tcp.read_to_string(&mut response).unwrap();
-    response
-}
 
 #[test]
 fn the_version_and_the_commit_are_shown_everywhere() {
@@ -31,8 +23,9 @@ fn the_version_and_the_commit_are_shown_everywhere() {
 
     hosts.until(0, "node list", |list| list["nodes"][0]["release"] == release);
     let status = hosts.until(0, "status", |status| status["node"]["release"] == release);
-    let metrics = get(console, "/metrics");
+    let console = reader_url(&hosts, 0, console);
+    let (_, _, metrics) = request(&console, "GET", "/metrics", "");
     assert!(metrics.contains(&format!("postroad_build_info{{version=\"{release}\"}} 1\n")), "{metrics}");
     assert!(metrics.contains(&format!("\npostroad_format_level {}\n", status["level"])), "{metrics}");
-    assert!(get(console, "/").contains(release));
+    assert!(request(&console, "GET", "/", "").2.contains(release));
 }

@@ -255,7 +255,7 @@ impl Runbook {
         let old = self.hosts.cli(AMS_2, "console --make-token ann").done();
         let file = old["file"].as_str().unwrap();
         let hash = fs::read_to_string(file).unwrap();
-        shell(&self.next("sed").replace("/var/lib/postroad/console.tokens", file));
+        self.run(AMS_2, "console --revoke-token", "");
         self.run(AMS_2, "console --make-token", "");
         let now = fs::read_to_string(file).unwrap();
         assert!(now.starts_with("ann ") && !now.contains(&hash), "{now}");

@@ -1,17 +1,46 @@
 //! Sends requests to a node's console. See [`operator`] for requests that need a key, and [`keyboard`] for the same
 //! operations in a browser.
+//!
+//! A console is given by its URL. If the URL ends in `/#key=TOKEN`, each request carries that token.
 
 pub mod keyboard;
 pub mod operator;
 
 use std::{
+    fmt::Display,
     io::{Read, Write},
     net::TcpStream,
 };
 
 use serde_json::Value;
 
-use super::wait::{WAIT_TIMEOUT, eventually};
+use super::{
+    browser::Browser,
+    hosts::Hosts,
+    wait::{WAIT_TIMEOUT, eventually},
+};
+
+/// Creates a token with the role `read` on a host, and returns the URL with it for the console at `address`.
+#[track_caller]
+pub fn reader_url(hosts: &Hosts, host: usize, address: impl Display) -> String {
+    let output = hosts.cli(host, "console --make-token reader --role read").done();
+    format!("http://{address}/#key={}", output["token"].as_str().unwrap())
+}
+
+/// Splits a console's URL into its origin and its token, which may be empty.
+pub fn origin_and_token(console: &str) -> (&str, &str) {
+    console.split_once("/#key=").unwrap_or((console, ""))
+}
+
+/// Loads a page in a browser that has the console's token, and waits until the page has replaced the summary.
+pub fn open_page(browser: &mut Browser, console: &str, path: &str) {
+    let (origin, token) = origin_and_token(console);
+    browser.open(&format!("{origin}{path}"));
+    browser.run(&format!("if (localStorage.getItem('key') !== '{token}') location.hash = 'key={token}'"));
+    eventually(&format!("{path} replaces the summary"), || {
+        browser.run("return document.querySelector('.public, [data-loading]') === null") == true
+    });
+}
 
 /// Sends a raw HTTP request, and returns the status, headers and body of the response.
 pub fn request(console: &str, method: &str, path: &str, headers: &str) -> (u16, String, String) {
@@ -19,12 +48,14 @@ pub fn request(console: &str, method: &str, path: &str, headers: &str) -> (u16, 
 }
 
 fn send(console: &str, method: &str, path: &str, headers: &str, body: &str) -> (u16, String, String) {
-    let address = console.trim_start_matches("http://");
+    let (origin, token) = origin_and_token(console);
+    let address = origin.trim_start_matches("http://");
+    let authorization = if token.is_empty() { String::new() } else { format!("Authorization: Bearer {token}\r\n") };
     let mut stream = TcpStream::connect(address).unwrap();
     stream.set_read_timeout(Some(WAIT_TIMEOUT)).unwrap();
     let host = if headers.contains("Host:") { String::new() } else { format!("Host: {address}\r\n") };
     // Use a single write. A server that rejects the headers and closes would respond to a later body with a reset.
-    let request = format!("{method} {path} HTTP/1.1\r\n{host}{headers}Connection: close\r\n\r\n{body}");
+    let request = format!("{method} {path} HTTP/1.1\r\n{host}{authorization}{headers}Connection: close\r\n\r\n{body}");
     stream.write_all(request.as_bytes()).unwrap();
     let mut response = String::new();
     stream.read_to_string(&mut response).unwrap();
@@ -44,7 +75,7 @@ pub fn act_from(origin: &str, console: &str, form: &str) -> (u16, String) {
 
 /// Submits the form on the Act page from the console's own origin.
 pub fn act(console: &str, form: &str) -> (u16, String) {
-    act_from(console, console, form)
+    act_from(origin_and_token(console).0, console, form)
 }
 
 pub fn json(console: &str, path: &str) -> Value {

@@ -5,7 +5,10 @@ use std::{
     io::{BufRead, BufReader},
     path::{Path, PathBuf},
     process::{Child, Command, Stdio},
-    sync::mpsc::channel,
+    sync::{
+        atomic::{AtomicUsize, Ordering},
+        mpsc::channel,
+    },
     thread,
     time::{Duration, Instant},
 };
@@ -18,7 +21,7 @@ use super::{paths, wait::WAIT_TIMEOUT};
 /// A running demo. It is stopped on drop.
 pub struct DemoFleet {
     process: Child,
-    /// The console of the first control node, as `http://127.0.0.1:PORT`.
+    /// The console of the first control node, as a URL with a token that has the role `read`.
     pub console: String,
     /// The console URL including the key, as the demo prints it.
     pub operator_url: String,
@@ -51,14 +54,10 @@ impl DemoFleet {
             }
             console = line.split_whitespace().find(|word| word.starts_with("http://")).map(str::to_owned);
         }
-        let operator_url = console.unwrap();
-        let (console, _) = operator_url.split_once("/#key=").expect("the URL should contain a key");
-        Self {
-            process,
-            console: console.to_owned(),
-            operator_url,
-            directory: directory.expect("the demo should print its location"),
-        }
+        let directory = directory.expect("the demo should print its location");
+        let mut fleet = Self { process, console: String::new(), operator_url: console.unwrap(), directory };
+        fleet.console = fleet.console_of("control-1");
+        fleet
     }
 
     /// The demo process itself, which restarts nodes that have exited.
@@ -84,12 +83,14 @@ impl DemoFleet {
         fs::read_dir("/proc").unwrap().find_map(|entry| own(&entry.ok()?.path()))
     }
 
-    /// The URL of a node's console, read from its configuration.
+    /// The URL of a node's console, with a new token that has the role `read`.
     pub fn console_of(&self, node: &str) -> String {
+        static READERS: AtomicUsize = AtomicUsize::new(0);
         let text = fs::read_to_string(self.directory.join(format!("{node}.toml"))).unwrap();
         let (_, console) = text.split_once("[console]").unwrap();
         let address = console.split('"').nth(1).unwrap();
-        format!("http://{address}")
+        let name = format!("reader-{}", READERS.fetch_add(1, Ordering::Relaxed));
+        format!("http://{address}/#key={}", self.token(node, &name, "read"))
     }
 
     pub fn run(&self, node: &str, arguments: &[&str]) -> Value {

@@ -3,6 +3,7 @@
 //! runs, and in the node's own audit log afterward.
 
 use std::{
+    collections::BTreeSet,
     fs::{self, OpenOptions},
     io::{self, Read as _, Write as _},
     os::unix::fs::{OpenOptionsExt as _, PermissionsExt as _},
@@ -15,13 +16,16 @@ use postroad_core::{time::WallTime, trace::TraceId};
 use postroad_host::output::{errors::Failure, format::now, shell::quoted_path};
 use serde::{Deserialize, Serialize};
 
-use super::sessions::{Sessions, hash, new_secret};
+use super::{
+    locked_file::LockedFile,
+    sessions::{Sessions, hash, new_secret, unwritable},
+};
 use crate::model::query::Query;
 
-/// What a token allows. Reading on loopback needs none.
+/// What a token allows.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, clap::ValueEnum)]
 pub enum Role {
-    /// Reading from other machines.
+    /// Reading the pages.
     Read,
     /// Reading, and acting if the node is started with it.
     Act,
@@ -42,6 +46,29 @@ impl Role {
     fn parse(word: &str) -> Option<Self> {
         [Self::Read, Self::Act, Self::Operate].into_iter().find(|role| role.as_str() == word)
     }
+}
+
+/// The holder of a valid token or session key.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct Identity {
+    pub(super) name: Name,
+    pub(super) role: Role,
+}
+
+/// What [`ActionFiles::revoke`] has revoked.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Revoked {
+    /// The number of tokens. There are several only if lines were copied from other hosts.
+    pub tokens: usize,
+    /// The number of keys from `console --web`.
+    pub keys: usize,
+}
+
+/// The error for a token that is invalid, or that does not have the role `needed`.
+pub(super) fn wrong_token(needed: Role) -> Failure {
+    let word = needed.as_str();
+    Failure::refused("TOKEN_WRONG", format!("this is not a valid token with the role {word}"))
+        .hint(format!("Create one on this host: postroad console --make-token NAME --role {word}"))
 }
 
 /// The maximum number of tokens per node. It comfortably allows one for each operator.
@@ -206,23 +233,23 @@ impl ActionFiles {
     ///
     /// Returns `TOKEN_WRONG`, or an error if the token file cannot be read.
     pub fn authenticate(&self, token: &str, min: Role) -> Result<Name, Failure> {
-        let word = min.as_str();
-        let wrong = || {
-            Failure::refused("TOKEN_WRONG", format!("this is not a valid token with the role {word}"))
-                .hint(format!("Create one on this host: postroad console --make-token NAME --role {word}"))
-        };
-        if token.is_empty() {
-            return Err(wrong());
+        let identity = self.identify(token)?.filter(|identity| identity.role >= min);
+        identity.map(|identity| identity.name).ok_or_else(|| wrong_token(min))
+    }
+
+    /// Returns the holder of a token or session key, or `None` if it is not valid.
+    pub(super) fn identify(&self, secret: &str) -> Result<Option<Identity>, Failure> {
+        if secret.is_empty() {
+            return Ok(None);
         }
-        if let Some(user) = self.sessions().user_of(token, now()) {
-            return Ok(user);
+        if let Some(name) = self.sessions().user_of(secret, now()) {
+            return Ok(Some(Identity { name, role: Role::Operate }));
         }
-        let hash = hash(token);
-        let is = |(_, role, known): &(String, String, String)| {
-            Role::parse(role).is_some_and(|role| role >= min) && *known == hash
-        };
-        let known = self.read_tokens()?.into_iter().find(is);
-        known.and_then(|(name, ..)| name.parse().ok()).ok_or_else(wrong)
+        let hash = hash(secret);
+        let matching = self.read_tokens()?.into_iter().filter(|(.., known)| *known == hash);
+        let identities = matching
+            .filter_map(|(name, role, _)| Some(Identity { name: name.parse().ok()?, role: Role::parse(&role)? }));
+        Ok(identities.max_by_key(|identity| identity.role))
     }
 
     /// The name, role and hash of every token.
@@ -256,10 +283,13 @@ impl ActionFiles {
     ///
     /// Fails if a token with that name exists, or if the file cannot be written.
     pub fn make_token(&self, name: &Name, role: Role) -> Result<String, Failure> {
+        let _lock = LockedFile::open(&self.tokens).map_err(|error| unwritable(&self.tokens, &error))?;
         let known = self.read_tokens()?;
         if known.iter().any(|(taken, ..)| taken == name.as_str()) {
             let message = format!("a token named {name} already exists in {}", self.tokens.display());
-            return Err(Failure::refused("TOKEN_TAKEN", message).hint("Remove its line there, or choose another name"));
+            return Err(Failure::refused("TOKEN_TAKEN", message).hint(format!(
+                "Choose another name. If that token is no longer needed: postroad console --revoke-token {name}"
+            )));
         }
         if known.len() >= TOKENS_MAX {
             return Err(Failure::refused("TOKENS_FULL", format!("the limit of {TOKENS_MAX} tokens has been reached")));
@@ -267,6 +297,44 @@ impl ActionFiles {
         let token = new_secret();
         append(&self.tokens, &format!("{name} {} {}\n", role.as_str(), hash(&token)))?;
         Ok(token)
+    }
+
+    /// Revokes the token with this name, and the session keys of the user with this name.
+    ///
+    /// # Errors
+    ///
+    /// Returns `TOKEN_UNKNOWN` if there is neither, or an error if a file cannot be read or written.
+    pub fn revoke(&self, name: &Name) -> Result<Revoked, Failure> {
+        let holders: Vec<String> = self.read_tokens()?.into_iter().map(|(holder, ..)| holder).collect();
+        let users = self.sessions().users(now());
+        let tokens = holders.iter().filter(|holder| *holder == name.as_str()).count();
+        let keys = users.iter().filter(|user| *user == name).count();
+        if tokens + keys == 0 {
+            let known: BTreeSet<&str> =
+                holders.iter().map(String::as_str).chain(users.iter().map(Name::as_str)).collect();
+            let hint = if known.is_empty() {
+                "This host has no console tokens. Run the command on the host that created the token".to_owned()
+            } else {
+                format!("The names on this host are: {}", Vec::from_iter(known).join(", "))
+            };
+            return Err(
+                Failure::not_found("TOKEN_UNKNOWN", format!("there is no console token named {name}")).hint(hint)
+            );
+        }
+        if tokens > 0 {
+            self.remove_token(name).map_err(|error| unwritable(&self.tokens, &error))?;
+        }
+        if keys > 0 {
+            self.sessions().end(name, now())?;
+        }
+        Ok(Revoked { tokens, keys })
+    }
+
+    fn remove_token(&self, name: &Name) -> io::Result<()> {
+        let file = LockedFile::open(&self.tokens)?;
+        let text = fs::read_to_string(&self.tokens)?;
+        let others = text.lines().filter(|line| line.split_whitespace().next() != Some(name.as_str()));
+        file.replace(&others.flat_map(|line| [line, "\n"]).collect::<String>())
     }
 
     /// Appends an action and its result to the audit log.
@@ -349,6 +417,43 @@ mod tests {
         );
         fs::set_permissions(&actions.tokens, fs::Permissions::from_mode(0o644)).unwrap();
         assert_eq!(actions.wanted(&form(good, &token)).unwrap_err().code, "TOKENS_EXPOSED");
+    }
+
+    #[test]
+    fn revoking_a_name_ends_its_token_and_keys_and_no_others() {
+        let directory = tempfile::tempdir().unwrap();
+        let actions = ActionFiles::within(directory.path());
+        let [ann, anna]: [Name; 2] = ["ann", "anna"].map(|name| name.parse().unwrap());
+        assert_eq!(actions.revoke(&ann).unwrap_err().code, "TOKEN_UNKNOWN");
+        assert_eq!(directory.path().read_dir().unwrap().count(), 0);
+        let secrets = |name| [actions.make_token(name, Role::Read), actions.sessions().begin(name, now())];
+        let revoked = secrets(&ann).map(Result::unwrap);
+        let kept = secrets(&anna).map(Result::unwrap);
+        assert_eq!(actions.revoke(&ann).unwrap(), Revoked { tokens: 1, keys: 1 });
+        assert!(revoked.iter().all(|secret| actions.identify(secret).unwrap().is_none()));
+        assert!(kept.iter().all(|secret| actions.identify(secret).unwrap().is_some()));
+        assert_eq!(actions.revoke(&ann).unwrap_err().hint.unwrap(), "The names on this host are: anna");
+        actions.make_token(&ann, Role::Read).unwrap();
+        assert_eq!(actions.identify(&revoked[0]).unwrap(), None);
+    }
+
+    #[test]
+    fn concurrent_commands_neither_restore_nor_lose_a_token() {
+        let directory = tempfile::tempdir().unwrap();
+        let actions = &ActionFiles::within(directory.path());
+        let replace = |number: usize| {
+            let name: Name = format!("user-{number}").parse().unwrap();
+            let old = actions.make_token(&name, Role::Read).unwrap();
+            actions.revoke(&name).unwrap();
+            [old, actions.make_token(&name, Role::Read).unwrap()]
+        };
+        let tokens = std::thread::scope(|scope| {
+            let threads: [_; 8] = std::array::from_fn(|number| scope.spawn(move || replace(number)));
+            threads.map(|thread| thread.join().unwrap())
+        });
+        for pair in tokens {
+            assert_eq!(pair.map(|token| actions.identify(&token).unwrap().is_some()), [false, true]);
+        }
     }
 
     #[test]

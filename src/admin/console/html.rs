@@ -15,6 +15,7 @@ pub mod media;
 pub(super) mod operation;
 pub mod overview;
 mod parts;
+pub(super) mod summary;
 mod table;
 pub mod topology;
 pub mod trace;

@@ -1,5 +1,5 @@
-//! The console's listener and authentication. Loopback clients need neither TLS nor a token. Remote clients need a
-//! token, and connect over TLS with the operator's certificate.
+//! The console's listener, and the verification of tokens. Remote clients connect over TLS with the operator's
+//! certificate.
 
 use std::{io, net::SocketAddr, sync::Arc, time::Duration};
 
@@ -12,11 +12,12 @@ use tokio::{
     io::{AsyncRead, AsyncWrite},
     net::{TcpListener, TcpStream},
     sync::{OwnedSemaphorePermit, Semaphore, mpsc},
+    task::spawn_blocking,
     time::{sleep, timeout},
 };
 
 use super::{
-    actions::{ActionFiles, Role},
+    actions::{ActionFiles, Identity},
     gate::AcceptGate,
 };
 
@@ -115,15 +116,6 @@ impl Listener for TlsListener {
     }
 }
 
-/// The sender of a request.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Requester {
-    /// A user on this host.
-    Local,
-    /// The name of a token.
-    Token(String),
-}
-
 /// Authenticates requests.
 #[derive(Clone, Debug)]
 pub(super) struct Authenticator {
@@ -136,29 +128,13 @@ impl Authenticator {
         Self { actions, wrong: Arc::new(Semaphore::new(WRONG_TOKENS_MAX)) }
     }
 
-    /// Identifies the sender of a request from its address and its `Authorization` header.
-    ///
-    /// # Errors
-    ///
-    /// Returns `TOKEN_MISSING`, `TOKEN_WRONG` after a delay, or `TOKEN_RATE_LIMITED` if too many wrong tokens arrive
-    /// concurrently.
-    pub(super) async fn identify(&self, from: SocketAddr, authorization: &str) -> Result<Requester, Failure> {
-        if from.ip().to_canonical().is_loopback() {
-            return Ok(Requester::Local);
-        }
-        let Some(token) = token_in(authorization) else {
-            return Err(Failure::refused("TOKEN_MISSING", "remote access requires a token").hint(
-                "Use a token as the password. Create one on the node's host: postroad console --make-token NAME --role read",
-            ));
-        };
-        match self.actions.authenticate(&token, Role::Read) {
-            Ok(name) => Ok(Requester::Token(name.to_string())),
-            Err(failure) if failure.code == "TOKEN_WRONG" => {
-                self.wait().await?;
-                Err(failure)
-            }
-            Err(failure) => Err(failure),
-        }
+    /// Returns the holder of a token or session key, or `None` if it is not valid. The files are read for every call, so
+    /// that a revocation takes effect immediately.
+    pub(super) async fn identify(&self, secret: &str) -> Result<Option<Identity>, Failure> {
+        let actions = self.actions.clone();
+        let secret = secret.to_owned();
+        let found = spawn_blocking(move || actions.identify(&secret)).await;
+        found.map_err(|_| Failure::failed("NO_RUNTIME", "the request was interrupted"))?
     }
 
     /// Delays the response to a wrong token.
@@ -221,23 +197,11 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn loopback_is_open_and_others_need_a_token() {
+    async fn too_many_concurrent_guesses_are_rejected_immediately() {
         let directory = tempfile::tempdir().unwrap();
-        let actions = ActionFiles::within(directory.path());
-        let token = actions.make_token(&"ann".parse().unwrap(), Role::Read).unwrap();
-        let authenticator = Authenticator::new(actions);
-        let here = "127.0.0.1:1";
-        let v6 = "[::ffff:127.0.0.1]:1";
-        let there = "192.0.2.7:1";
-        for local in [here, v6, "[::1]:1"] {
-            assert_eq!(authenticator.identify(local.parse().unwrap(), "").await.unwrap(), Requester::Local);
-        }
-        let visit = async |header: &str| authenticator.identify(there.parse().unwrap(), header).await;
-        assert_eq!(visit("").await.unwrap_err().code, "TOKEN_MISSING");
-        assert_eq!(visit("Bearer guess").await.unwrap_err().code, "TOKEN_WRONG");
-        assert_eq!(visit(&format!("Bearer {token}")).await.unwrap(), Requester::Token("ann".into()));
-        // With too many concurrent guesses, further guesses are rejected immediately.
+        let authenticator = Authenticator::new(ActionFiles::within(directory.path()));
+        authenticator.wait().await.unwrap();
         let _busy = Arc::clone(&authenticator.wrong).try_acquire_many_owned(WRONG_TOKENS_MAX as u32).unwrap();
-        assert_eq!(visit("Bearer guess").await.unwrap_err().code, "TOKEN_RATE_LIMITED");
+        assert_eq!(authenticator.wait().await.unwrap_err().code, "TOKEN_RATE_LIMITED");
     }
 }

@@ -1,6 +1,6 @@
 // Operator features: authentication, operation forms, and the page sections that require a key.
 // All text from the cluster is added as text, never as markup.
-/* global fillLog */
+/* global fetchIdentity, fillLog, readLines, request, storeSecret, storedSecret */
 
 const dialog = document.getElementById("operation");
 
@@ -9,53 +9,20 @@ const dialog = document.getElementById("operation");
 // The operator's name, or null in a read-only session.
 let operator = null;
 
-// Storage is scoped to this origin, including the port. Tokens never expire, so they only last until the tab closes.
-function key() {
-  return sessionStorage.getItem("token") || localStorage.getItem("key");
+function post(address, values, signal) {
+  return request(address, { method: "POST", body: new URLSearchParams(values), signal });
 }
 
-// Without a secret, the browser sends its cached Basic auth password, if it has one.
-function post(address, values, signal, secret = key()) {
-  const headers = secret ? { Authorization: "Bearer " + secret } : {};
-  return fetch(address, { method: "POST", headers, body: new URLSearchParams(values), signal });
-}
-
-async function fetchOperator(secret) {
-  const response = await post("/operator", {}, undefined, secret);
-  return response.ok ? (await response.json()).data.operator : null;
-}
-
-// Stores a secret only if it is valid. Any web page can link here with a bad key, which must not replace a valid key.
-async function storeSecret(storage, name, secret) {
-  if (await fetchOperator(secret) === null) return false;
-  sessionStorage.removeItem("token");
-  storage.setItem(name, secret);
-  return true;
-}
-
-async function findOperator() {
-  if (location.hash.startsWith("#key=")) {
-    const offered = location.hash.slice("#key=".length);
-    history.replaceState(null, "", location.pathname + location.search);
-    await storeSecret(localStorage, "key", offered);
-  }
-  const name = await fetchOperator(key());
-  if (name !== null || !key()) return name;
-  // An expired key would delay every page and override the browser's Basic auth password.
-  sessionStorage.removeItem("token");
-  localStorage.removeItem("key");
-  return fetchOperator(null);
-}
+let lastIdentified = 0;
 
 async function identify() {
-  try {
-    operator = await findOperator();
-  } catch {
-    // The header already shows that the node is not responding.
-    return;
-  }
+  const own = ++lastIdentified;
+  // If this fails, the header already shows that the node is not responding.
+  const identity = await fetchIdentity(storedSecret()).catch(() => null);
+  if (!identity || own !== lastIdentified) return;
+  operator = identity.operator;
   const badge = document.querySelector("header .operator");
-  badge.textContent = operator || "read-only";
+  badge.textContent = operator || (identity.reader ? "read-only" : "not signed in");
   badge.title = operator ? "Signed in as " + operator : "To make changes and read logs, open the console with postroad console --web";
   fillParts();
 }
@@ -78,17 +45,8 @@ function formatFailure(failure) {
 }
 
 // Calls `onEvents` with the events in each chunk of a streamed response.
-async function readEvents(response, onEvents) {
-  const reader = response.body.getReader();
-  const decoder = new TextDecoder();
-  let rest = "";
-  for (;;) {
-    const { done, value } = await reader.read();
-    if (done) return;
-    const lines = (rest + decoder.decode(value, { stream: true })).split("\n");
-    rest = lines.pop();
-    onEvents(lines.map((line) => JSON.parse(line)));
-  }
+function readEvents(response, onEvents) {
+  return readLines(response, (lines) => onEvents(lines.map((line) => JSON.parse(line))));
 }
 
 // More lines would slow down the page. The oldest lines are dropped first.
@@ -112,7 +70,7 @@ let following = null;
 
 async function openForm(address) {
   try {
-    const response = await fetch(address, { headers: { Accept: "text/html" } });
+    const response = await request(address, { headers: { Accept: "text/html" } });
     const form = (await parsePage(response)).querySelector("form.operation");
     if (!form) throw new Error("no form");
     dialog.replaceChildren(form);
@@ -256,13 +214,12 @@ async function followCommand(form, response) {
 async function run(form, button) {
   const token = form.querySelector(".rights input");
   if (token.value) {
-    const isAccepted = await storeSecret(sessionStorage, "token", token.value.trim()).catch(() => false);
+    const isAccepted = await storeSecret(sessionStorage, "token", token.value.trim(), "operator").catch(() => false);
     token.value = "";
     if (!isAccepted) {
       setOutcome(form, "bad", "This is not a valid token with the operate role. Nothing was changed.");
       return;
     }
-    await identify();
   }
   // Update the command preview now, because disabled inputs are omitted from the form data.
   clearTimeout(typing);
@@ -289,7 +246,13 @@ async function run(form, button) {
   setBusy(form, false);
 }
 
-document.querySelectorAll("form.operation").forEach(hideUnusedFields);
+// A form can also be a page of its own.
+function prepareForms() {
+  document.querySelectorAll("main form.operation").forEach(hideUnusedFields);
+}
+
+prepareForms();
+document.addEventListener("shown", prepareForms);
 
 function moveRow(form, button) {
   const row = button.closest("li");
@@ -378,5 +341,5 @@ function fillParts() {
 
 document.addEventListener("shown", fillParts);
 document.addEventListener("visibilitychange", fillParts);
-window.addEventListener("hashchange", identify);
+document.addEventListener("credential", identify);
 identify();

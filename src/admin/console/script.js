@@ -1,5 +1,6 @@
 // Live updates and keyboard shortcuts. The pages also work without JavaScript.
-"use strict";
+// This file is appended to access.js, and uses its functions.
+/* global readLines, request, storedSecret, takeOfferedKey */
 
 const live = document.querySelector("header .live");
 const age = live.querySelector(".age");
@@ -86,19 +87,41 @@ function setLiveStatus(state, text) {
   age.textContent = text;
 }
 
-function follow() {
-  if (stream) stream.close();
+// The delay before a stream is requested again after it has ended.
+const RECONNECT_MS = 2000;
+
+// Reads the page's server-sent events. EventSource is not used, because it cannot send a key.
+async function readUpdates(signal) {
+  const response = await request("/live" + location.pathname + location.search, { signal });
+  if (!response.ok) return response;
+  let kind = "";
+  await readLines(response, (lines) => {
+    for (const line of lines) {
+      if (line.startsWith("event: ")) kind = line.slice("event: ".length);
+      if (!line.startsWith("data: ") || signal.aborted) continue;
+      lastUpdate = Date.now();
+      if (kind !== "page") continue;
+      const text = JSON.parse(line.slice("data: ".length));
+      if (held) waiting = text;
+      else show(text);
+    }
+  });
+  return response;
+}
+
+async function follow() {
+  if (stream) stream.abort();
   // Form results are not updated. Neither are hidden tabs, so they put no load on the node and use none of the six
   // connections that a browser allows per origin.
   if (document.body.dataset.still !== undefined || document.hidden) return;
-  stream = new EventSource("/live" + location.pathname + location.search);
-  stream.addEventListener("page", (event) => {
-    lastUpdate = Date.now();
-    const text = JSON.parse(event.data);
-    if (held) waiting = text;
-    else show(text);
-  });
-  stream.addEventListener("same", () => { lastUpdate = Date.now(); });
+  stream = new AbortController();
+  const { signal } = stream;
+  while (!signal.aborted) {
+    const response = await readUpdates(signal).catch(() => null);
+    // Another attempt would make the browser ask for a password again.
+    if (response?.status === 401) return;
+    await new Promise((resolve) => setTimeout(resolve, RECONNECT_MS));
+  }
 }
 
 function hold(on) {
@@ -116,7 +139,6 @@ function tick() {
   else setLiveStatus("on", "live");
 }
 
-follow();
 setInterval(tick, 1000);
 document.addEventListener("visibilitychange", follow);
 
@@ -124,10 +146,11 @@ document.addEventListener("visibilitychange", follow);
 
 let newest = 0;
 
-async function go(address, push) {
+// Shows the page at `address`. If that fails, calls `onFailure`, which by default lets the browser load the page.
+async function go(address, push, onFailure = () => { location.href = address; }) {
   const own = ++newest;
   try {
-    const response = await fetch(address, { headers: { Accept: "text/html" } });
+    const response = await request(address, { headers: { Accept: "text/html" } });
     const page = new DOMParser().parseFromString(await response.text(), "text/html");
     // Responses can arrive out of order while the user types. Only the latest request counts.
     if (own !== newest) return;
@@ -136,26 +159,58 @@ async function go(address, push) {
     if (push) history.pushState(null, "", response.redirected ? response.url : address);
     document.title = page.title;
     document.body.dataset.path = page.body.dataset.path;
-    delete document.body.dataset.still;
+    document.body.toggleAttribute("data-still", page.body.hasAttribute("data-still"));
     document.querySelector("header nav").replaceWith(page.querySelector("header nav"));
     hold(false);
     lastUpdate = Date.now();
     show(fresh.innerHTML);
     follow();
   } catch {
-    if (own === newest) location.href = address;
+    if (own === newest) onFailure();
   }
 }
 
-window.addEventListener("popstate", () => go(location.href, false));
+// Replaces the public summary with the requested page, if there is a key.
+async function start() {
+  const isPublic = document.querySelector(".public") !== null;
+  const hasKey = storedSecret() !== null || location.hash.startsWith("#key=");
+  document.body.toggleAttribute("data-loading", isPublic && hasKey);
+  await takeOfferedKey().catch(() => null);
+  if (isPublic && storedSecret()) await go(location.href, false, follow);
+  else follow();
+  document.body.removeAttribute("data-loading");
+}
+
+// Following the link would send no key.
+async function download(address) {
+  const response = await request(address).catch(() => null);
+  if (!response?.ok) {
+    alert("The download failed. " + (response ? await response.text() : "The console is not responding."));
+    return;
+  }
+  const link = document.createElement("a");
+  link.href = URL.createObjectURL(await response.blob());
+  link.download = /filename="(.*)"/.exec(response.headers.get("Content-Disposition"))[1];
+  link.click();
+  URL.revokeObjectURL(link.href);
+}
+
+start();
+window.addEventListener("hashchange", () => { if (location.hash.startsWith("#key=")) start(); });
+
+window.addEventListener("popstate", () => { if (!location.hash.startsWith("#key=")) go(location.href, false); });
 document.addEventListener("click", (event) => {
   const link = event.target.closest("a");
   const plain = event.button === 0 && !event.metaKey && !event.ctrlKey && !event.shiftKey && !event.altKey;
   if (!link || !plain || event.defaultPrevented) return;
   // Read the attribute, because the `href` property of an SVG link is not a string.
   const to = new URL(link.getAttribute("href"), location.href);
-  if (to.origin !== location.origin || link.hasAttribute("download") || to.hash) return;
+  if (to.origin !== location.origin || link.hasAttribute("target") || to.hash) return;
   event.preventDefault();
+  if (link.hasAttribute("download")) {
+    download(to.href);
+    return;
+  }
   const far = to.pathname !== location.pathname;
   go(to.href, true).then(() => { if (far) window.scrollTo(0, 0); });
 });

@@ -3,6 +3,9 @@
 //! Other websites must not be able to read the console through a user's browser. Requests must therefore be addressed
 //! to a name of this host, and responses forbid framing, third-party scripts and caching.
 //!
+//! - `public`: the allowlist of what needs no credential
+//! - `access`: credentials, and the end of their streams
+//! - `request`: the head of a request
 //! - `pages`: pages as HTML or JSON, recordings, and metrics
 //! - `live`: the stream that updates an open page
 //! - `overview`, `host`, `workload`: pages that combine several API responses
@@ -11,6 +14,7 @@
 //! - `source`: where the data comes from
 //! - `afar`: the console on an operator's machine
 
+mod access;
 mod acting;
 #[doc(hidden)]
 pub mod afar;
@@ -19,6 +23,8 @@ mod live;
 mod operating;
 mod overview;
 mod pages;
+mod public;
+mod request;
 mod responses;
 mod source;
 mod subjects;
@@ -28,11 +34,13 @@ use std::{ffi::OsString, net::SocketAddr, sync::Arc};
 
 use axum::{
     Router,
+    body::Body,
     extract::{ConnectInfo, Request, State},
-    http::{HeaderName, HeaderValue, StatusCode, header},
+    http::{HeaderValue, StatusCode, header},
     response::Response,
 };
 use postroad_host::{
+    api::local_client::is_local_host,
     output::errors::Failure,
     system::{certificate::TlsAcceptor, handover},
 };
@@ -40,19 +48,20 @@ use tokio::{sync::Semaphore, task::JoinHandle};
 
 pub use self::responses::plain;
 use self::{
-    responses::{redirect, static_file},
+    access::Credential,
+    live::Content,
+    public::{OpenRoute, SIGN_IN},
+    request::RequestHead,
+    responses::redirect,
     source::{NodeSide, Source},
 };
 use super::{
-    actions::{self, ActionFiles},
+    actions::ActionFiles,
     gate::AcceptGate,
-    listener::{Authenticator, Peer, Requester, TlsListener},
+    listener::{Authenticator, Peer, TlsListener},
     operate::{catalog::operation_at, runner::Runner},
 };
-use crate::{
-    api::{compat, server::ConsoleApi},
-    model::query::{Query, decode},
-};
+use crate::{api::server::ConsoleApi, model::query::Query};
 
 /// The maximum number of concurrent requests. Further requests wait, so that many browsers cannot slow the node down.
 const CONCURRENT_REQUESTS_MAX: usize = 8;
@@ -66,7 +75,7 @@ pub const STYLE: &str = concat!(
     include_str!("style/fleet.css"),
     include_str!("style/host.css"),
 );
-const SCRIPT: &str = include_str!("script.js");
+const SCRIPT: &str = concat!(include_str!("access.js"), include_str!("script.js"));
 const OPERATE_SCRIPT: &str = concat!(include_str!("operate.js"), include_str!("logs.js"));
 pub const ICON: &str = include_str!("icon.svg");
 
@@ -163,15 +172,6 @@ pub async fn serve(
     Ok(ConsoleServer { address, gate, server })
 }
 
-/// Whether the `Host` header is a name that nobody else can control, which prevents DNS rebinding.
-pub fn is_ours(host: &str) -> bool {
-    let name = match host.rsplit_once(':') {
-        Some((name, port)) if port.bytes().all(|byte| byte.is_ascii_digit()) => name,
-        _ => host,
-    };
-    name == "localhost" || name.trim_matches(['[', ']']).parse::<std::net::IpAddr>().is_ok()
-}
-
 async fn handle_request(
     State(console): State<Console>,
     ConnectInfo(from): ConnectInfo<Peer>,
@@ -198,91 +198,64 @@ async fn handle_request(
     response
 }
 
+/// Decides what the sender of a request may see.
 async fn route(console: Console, Peer(from): Peer, request: Request) -> Response {
-    let (request, body) = request.into_parts();
-    let header = |name| request.headers.get(name).and_then(|value| value.to_str().ok()).unwrap_or_default();
-    let host = header(header::HOST);
-    let requester = match console.source.identify(from, header(header::AUTHORIZATION)).await {
-        Ok(requester) => requester,
-        Err(failure) => return unauthorized(from, &failure),
+    let (parts, body) = request.into_parts();
+    let request = RequestHead::new(parts);
+    let open_route = OpenRoute::of(&request);
+    if from.ip().to_canonical().is_loopback() {
+        // A remote request needs no such check, because a browser has no token for another site's name.
+        if !is_local_host(request.header(header::HOST)) {
+            let failure = Failure::refused("HOST_FOREIGN", "the console only accepts requests addressed to this host")
+                .hint("Use http://127.0.0.1 and its port");
+            return plain(StatusCode::FORBIDDEN, "text/plain", failure.to_string());
+        }
+        if let Some(route) = open_route {
+            return console.serve_open(route, &request, body).await;
+        }
+        if request.secret().is_none() && request.path != SIGN_IN {
+            return console.serve_summary(&request).await;
+        }
+    }
+    let credential = match Credential::verify(&console.source, &request).await {
+        Ok(credential) => credential,
+        Err(failure) => return access::denied(from, &request, &failure),
     };
-    // A request with a token cannot come from another site, because a browser has no token for that site's name.
-    if requester == Requester::Local && !is_ours(host) {
-        let failure = Failure::refused("HOST_FOREIGN", "the console only accepts requests addressed to this host")
-            .hint("Use http://127.0.0.1 and its port");
-        return plain(StatusCode::FORBIDDEN, "text/plain", failure.to_string());
+    let source = console.source.clone();
+    let response = match open_route {
+        Some(route) => console.serve_open(route, &request, body).await,
+        None => serve_authenticated(console, &credential, &request, body).await,
+    };
+    credential.limit(source, response)
+}
+
+async fn serve_authenticated(console: Console, credential: &Credential, request: &RequestHead, body: Body) -> Response {
+    let RequestHead { path, query, .. } = request;
+    if request.is_post() && operating::handles_post(path) {
+        return console.operate(credential, request, body).await;
     }
-    let path = compat::new_page(&decode(request.uri.path())).to_owned();
-    let query = Query::parse(request.uri.query().unwrap_or_default());
-    if request.method == "POST" {
-        let fetch_site = header(HeaderName::from_static("sec-fetch-site"));
-        let ours = actions::is_same_site(header(header::ORIGIN), host, fetch_site);
-        if path == "/act" {
-            return match &console.source {
-                Source::Node(node) => node.act(ours, body).await,
-                Source::Afar(afar) => redirect(&afar.node_address("/act")),
-            };
-        }
-        if operating::handles_post(&path) {
-            return console.operate(ours, header(header::AUTHORIZATION), &path, &query, body).await;
-        }
-    }
-    if request.method != "GET" && request.method != "HEAD" {
+    if !request.is_read() {
         return plain(StatusCode::METHOD_NOT_ALLOWED, "text/plain", "this address is read-only: use GET");
     }
-    if let Some(operation) = operation_at(&path) {
-        return console.form_page(operation, &path, &query).await;
+    if let Some(operation) = operation_at(path) {
+        return console.form_page(operation, path, query).await;
     }
-    if pages::shows_output(&path)
-        && let Err(failure) = console.source.operator(header(header::AUTHORIZATION)).await
+    if pages::shows_output(path)
+        && let Err(failure) = credential.operator()
     {
         return operating::refusal(&failure);
     }
-    let wants_json = header(header::ACCEPT).split(',').any(|kind| kind.trim_start().starts_with("application/json"));
     match path.as_str() {
-        "/style.css" => static_file("text/css; charset=utf-8", STYLE),
-        "/script.js" => static_file("text/javascript; charset=utf-8", SCRIPT),
-        "/operate.js" => static_file("text/javascript; charset=utf-8", OPERATE_SCRIPT),
-        "/icon.svg" | "/favicon.ico" => static_file("image/svg+xml", ICON),
-        "/metrics" => match &console.source {
-            Source::Node(node) => {
-                plain(StatusCode::OK, "text/plain; version=0.0.4; charset=utf-8", node.metrics().await)
-            }
-            Source::Afar(afar) => redirect(&afar.node_address("/metrics")),
-        },
-        _ if path.starts_with("/live/") => console.follow(path["/live".len()..].to_owned(), query),
+        SIGN_IN => redirect("/"),
+        _ if path.starts_with("/live/") => {
+            console.follow(Content::Page { path: path["/live".len()..].to_owned(), query: query.clone() })
+        }
         // The trace search form, which works without JavaScript.
         "/trace" => redirect(&Query::default().address(&format!("/trace/{}", query.get("id").trim()))),
-        _ if path.starts_with("/recording/") => console.recording(&path, &query).await,
-        _ if wants_json || path.starts_with("/api/") => {
-            console.json(&path, &query, header(header::IF_NONE_MATCH)).await
+        _ if path.starts_with("/recording/") => console.recording(path, query).await,
+        _ if request.wants_json() || path.starts_with("/api/") => {
+            console.json(path, query, request.header(header::IF_NONE_MATCH)).await
         }
-        _ => console.page(&path, &query).await,
-    }
-}
-
-/// Responds to a client that has no valid token, and asks it to authenticate.
-fn unauthorized(from: SocketAddr, failure: &Failure) -> Response {
-    tracing::info!(%from, code = %failure.code, "console access denied");
-    let status =
-        if failure.code == "TOKEN_RATE_LIMITED" { StatusCode::TOO_MANY_REQUESTS } else { StatusCode::UNAUTHORIZED };
-    let mut response = plain(status, "text/plain", failure.to_string());
-    let asks = HeaderValue::from_static("Basic realm=\"postroad console, the password is a token\", charset=\"UTF-8\"");
-    response.headers_mut().insert(header::WWW_AUTHENTICATE, asks);
-    response
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn accepts_only_localhost_or_ip_address_as_host() {
-        for ours in ["127.0.0.1:9440", "localhost:9440", "localhost", "[::1]:9440", "10.1.2.3:80", "127.0.0.1"] {
-            assert!(is_ours(ours), "{ours}");
-        }
-        for foreign in ["", "evil.example", "evil.example:9440", "127.0.0.1.evil.example", "localhost.evil.example:1"] {
-            assert!(!is_ours(foreign), "{foreign}");
-        }
+        _ => console.render_page(path, query).await.into_response(),
     }
 }

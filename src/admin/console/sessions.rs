@@ -5,9 +5,9 @@
 //! socket.
 
 use std::{
-    fs::{self, OpenOptions},
-    io::{self, Read as _, Write as _},
-    os::unix::fs::{OpenOptionsExt as _, PermissionsExt as _},
+    fs,
+    io::{self, Read as _},
+    os::unix::fs::PermissionsExt as _,
     path::{Path, PathBuf},
     time::Duration,
 };
@@ -18,6 +18,8 @@ use postroad_core::{
     time::{Entropy as _, WallTime},
 };
 use postroad_host::{output::errors::Failure, system::entropy::SystemEntropy};
+
+use super::locked_file::LockedFile;
 
 /// One working day, so that a key left in a forgotten terminal is useless the next morning.
 pub const LIFETIME: Duration = Duration::from_hours(12);
@@ -75,13 +77,21 @@ impl Sessions {
     /// Fails if the file cannot be written.
     pub fn begin(&self, user: &Name, now: WallTime) -> Result<String, Failure> {
         let key = new_secret();
-        let mut text = Session { user: user.clone(), expires: now.after(LIFETIME), hash: hash(&key) }.line();
-        text.extend(self.valid(now).iter().take(SESSIONS_MAX - 1).map(Session::line));
-        self.replace(&text).map_err(|error| {
-            Failure::failed("FILE_UNWRITABLE", format!("could not write {}: {error}", self.0.display()))
-                .hint("Run the command as root, or as the user that runs the node")
+        self.change(now, |sessions| {
+            sessions.truncate(SESSIONS_MAX - 1);
+            sessions.insert(0, Session { user: user.clone(), expires: now.after(LIFETIME), hash: hash(&key) });
         })?;
         Ok(key)
+    }
+
+    /// The user of each valid session.
+    pub(super) fn users(&self, now: WallTime) -> Vec<Name> {
+        self.valid(now).into_iter().map(|session| session.user).collect()
+    }
+
+    /// Revokes all keys of this user.
+    pub(super) fn end(&self, user: &Name, now: WallTime) -> Result<(), Failure> {
+        self.change(now, |sessions| sessions.retain(|session| session.user != *user))
     }
 
     /// The user that a key belongs to, if the key is still valid.
@@ -111,13 +121,20 @@ impl Sessions {
         text.lines().filter_map(Session::parse).filter(|session| session.expires > now).collect()
     }
 
-    /// Replaces the file atomically, so that the node never reads a partial file.
-    fn replace(&self, text: &str) -> io::Result<()> {
-        let next = self.0.with_extension(format!("sessions.{}", std::process::id()));
-        let mut file = OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(&next)?;
-        file.write_all(text.as_bytes())?;
-        fs::rename(next, &self.0)
+    /// Applies `edit` to the valid sessions, and stores the result.
+    fn change(&self, now: WallTime, edit: impl FnOnce(&mut Vec<Session>)) -> Result<(), Failure> {
+        let changed = LockedFile::open(&self.0).and_then(|file| {
+            let mut sessions = self.valid(now);
+            edit(&mut sessions);
+            file.replace(&sessions.iter().map(Session::line).collect::<String>())
+        });
+        changed.map_err(|error| unwritable(&self.0, &error))
     }
+}
+
+pub(super) fn unwritable(path: &Path, error: &io::Error) -> Failure {
+    Failure::failed("FILE_UNWRITABLE", format!("could not write {}: {error}", path.display()))
+        .hint("Run the command as root, or as the user that runs the node")
 }
 
 #[cfg(test)]

@@ -4,21 +4,15 @@
 //! therefore sent to a local port, which redirects it to the URL only if the kernel reports that the connection belongs
 //! to the current user.
 
-use std::{
-    io,
-    net::{Ipv4Addr, SocketAddr},
-    process::Stdio,
-    time::Duration,
-};
+use std::{io, net::Ipv4Addr, process::Stdio, time::Duration};
 
+use postroad_host::api::local_client::is_own_user;
 use tokio::{
     io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader},
     net::{TcpListener, TcpStream},
     process::Command,
     time::timeout,
 };
-
-use super::sockets;
 
 /// How long to wait for the browser to start.
 const BROWSER_TIMEOUT: Duration = Duration::from_secs(20);
@@ -71,12 +65,7 @@ async fn respond(mut stream: TcpStream, url: &str) -> io::Result<bool> {
             is_from_a_page = site.trim() != "none";
         }
     }
-    let is_ours = match (stream.peer_addr()?, stream.local_addr()?) {
-        (SocketAddr::V4(from), SocketAddr::V4(to)) => {
-            sockets::user_of_connection(from, to)? == Some(rustix::process::geteuid().as_raw())
-        }
-        _ => false,
-    };
+    let is_ours = is_own_user(stream.peer_addr()?, stream.local_addr()?).await;
     let is_given = is_ours && !is_from_a_page;
     let response = if is_given {
         format!("HTTP/1.1 303 See Other\r\nLocation: {url}\r\nCache-Control: no-store\r\nContent-Length: 0\r\n\r\n")

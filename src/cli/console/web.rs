@@ -18,8 +18,9 @@ use postroad_admin::console::{
     sessions::{LIFETIME, Sessions},
 };
 use postroad_client::remote::{Remote, login_name};
-use postroad_cluster::id::Name;
+use postroad_cluster::{archive::ReleaseVersion, id::Name};
 use postroad_host::{
+    api::local_client::{is_own_user, users_listening_on},
     output::{
         errors::Failure,
         format,
@@ -28,10 +29,10 @@ use postroad_host::{
     },
     system::owner,
 };
-use serde_json::json;
+use serde_json::{Value, json};
 use tokio::{io::copy_bidirectional, net::TcpListener, sync::Semaphore};
 
-use super::{browser, sockets};
+use super::browser;
 use crate::cli::{Context, connect, context::route::Hosts};
 
 /// Each connection uses one SSH process. A browser opens six. Connections over the limit wait in the listen backlog.
@@ -82,7 +83,7 @@ fn open_local(context: &Context) -> Result<Output, Failure> {
 /// sent to that user's page.
 fn reject_foreign_listener(address: SocketAddr, data: &Path) -> Result<(), Failure> {
     let node_user = fs::metadata(data).map_err(|error| failed(&error))?.uid();
-    let users = sockets::users_listening_on(address.port()).map_err(|error| failed(&error))?;
+    let users = users_listening_on(address.port()).map_err(|error| failed(&error))?;
     if users.iter().all(|user| [0, node_user].contains(user)) {
         return Ok(());
     }
@@ -147,19 +148,31 @@ fn flags_for(hosts: &Hosts) -> Vec<OsString> {
 /// Tunnels connections to the node's console. The node checks their host, origin and token as for local connections.
 async fn forward(listener: TcpListener, remote: Arc<Remote>, style: Style) -> io::Result<()> {
     let places = Arc::new(Semaphore::new(CONNECTIONS_MAX));
+    let address = listener.local_addr()?;
     loop {
         let place = Arc::clone(&places).acquire_owned().await;
-        let (mut browser, _) = listener.accept().await?;
+        let (mut browser, from) = listener.accept().await?;
         let remote = Arc::clone(&remote);
         tokio::spawn(async move {
             let _place = place;
             match remote.connect().await {
-                // Ignore errors, because browsers close connections at any time.
-                Ok((mut console, _login)) => drop(copy_bidirectional(&mut browser, &mut console).await),
+                Ok((mut console, login)) => {
+                    if requires_token(&login.greeting) || is_own_user(from, address).await {
+                        // Ignore errors, because browsers close connections at any time.
+                        let _ = copy_bidirectional(&mut browser, &mut console).await;
+                    }
+                }
                 Err(failure) => ProgressOutput::new(style, true).line(format!("warning: {failure}")),
             }
         });
     }
+}
+
+/// Whether the node that sent this greeting requires a token for its pages. Before release 0.6.0, a node showed them to
+/// every local client, so other users of this machine must not reach it through the tunnel.
+fn requires_token(greeting: &Value) -> bool {
+    let release = greeting["release"].as_str().and_then(ReleaseVersion::parse);
+    release.is_some_and(|release| (release.major, release.minor) >= (0, 6))
 }
 
 /// Converts a login name to a name for the audit log, which allows fewer characters.
@@ -172,6 +185,15 @@ fn operator_name(login: &str) -> Name {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_a_node_that_reports_a_recent_release_requires_a_token() {
+        for (release, expected) in
+            [(None, false), (Some("0.5.0+af87fb2"), false), (Some("0.6.0"), true), (Some("1.0.0"), true)]
+        {
+            assert_eq!(requires_token(&json!({ "scheme": "http", "release": release })), expected, "{release:?}");
+        }
+    }
 
     #[test]
     fn any_login_maps_to_valid_operator_name() {

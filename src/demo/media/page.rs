@@ -18,8 +18,9 @@ use axum::{
 use maud::{DOCTYPE, Markup, html};
 use postroad_admin::console::{
     actions::is_same_site,
-    server::{ICON, STYLE, is_ours, plain},
+    server::{ICON, STYLE, plain},
 };
+use postroad_host::api::local_client::is_local_host;
 use postroad_runtime::locks::lock;
 use tokio::net::TcpListener;
 
@@ -58,7 +59,7 @@ impl Page {
     fn route(&self, request: &Request) -> Response {
         let header = |name| request.headers().get(name).and_then(|value| value.to_str().ok()).unwrap_or_default();
         match (request.method().as_str(), request.uri().path()) {
-            _ if !is_ours(header("host")) => StatusCode::FORBIDDEN.into_response(),
+            _ if !is_local_host(header("host")) => StatusCode::FORBIDDEN.into_response(),
             ("GET", "/") => plain(StatusCode::OK, "text/html; charset=utf-8", self.html().into_string()),
             ("GET", "/style.css") => plain(StatusCode::OK, "text/css", [STYLE, include_str!("page.css")].concat()),
             ("GET", "/page.js") => plain(StatusCode::OK, "text/javascript", include_str!("page.js")),

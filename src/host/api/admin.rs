@@ -1,19 +1,28 @@
-//! A balancer's admin port, which serves JSON status and metrics. It has no authentication, so it listens only on
-//! loopback.
+//! A balancer's admin port, which serves JSON status and metrics on loopback.
+//!
+//! It has no tokens. Only root and the balancer's own user get the complete status. Other users get its numbers, and
+//! the names and states in `PUBLIC_TEXTS`.
 
-use std::{net::SocketAddr, time::Duration};
+use std::{net::SocketAddr, sync::Arc, time::Duration};
 
 use axum::{
     Router,
-    extract::State,
-    http::{Method, StatusCode, header},
+    extract::{ConnectInfo, State},
+    http::{HeaderMap, Method, StatusCode, header},
     response::{IntoResponse, Response},
     routing::get,
 };
 use serde::Serialize;
-use tokio::net::{TcpListener, TcpStream};
+use serde_json::Value;
+use tokio::{
+    net::{TcpListener, TcpStream},
+    sync::Mutex,
+};
 
-use super::exchange::{self, status_of};
+use super::{
+    exchange::{self, status_of},
+    local_client::{is_local_host, is_own_user},
+};
 use crate::{
     output::{errors::Failure, result::Output},
     system::handover::kept::{self, Keeping},
@@ -21,6 +30,25 @@ use crate::{
 
 /// How long `status` waits for the admin port.
 const TIMEOUT: Duration = Duration::from_secs(5);
+
+/// The fields of a status whose text any user may read. Other texts quote servers and clients: an error may name a
+/// database account, and a media namespace may be all that a client needs to watch a stream.
+const PUBLIC_TEXTS: [&str; 11] = [
+    "address",
+    "ambiguous",
+    "node",
+    "port",
+    "primary",
+    "probe_error_code",
+    "relay",
+    "role",
+    "state",
+    "successor",
+    "version",
+];
+
+/// Replaces every other text. The field stays, because its presence is part of the state.
+const HIDDEN: &str = "(hidden)";
 
 /// A bound admin port.
 pub struct AdminListener {
@@ -56,9 +84,17 @@ impl AdminListener {
         F: Fn() -> A + Clone + Send + Sync + 'static,
         A: Future<Output = Result<S, Failure>> + Send + 'static,
     {
-        let as_json = |State(status): State<F>| async move {
-            match status().await {
-                Ok(status) => json(StatusCode::OK, &Output::new(serde_json::json!(status), "").envelope()),
+        let address = self.address;
+        // A lookup reads the kernel's whole socket table, so only one runs at a time.
+        let lookups = Arc::new(Mutex::new(()));
+        let as_json = move |State(status): State<F>, ConnectInfo(from): ConnectInfo<SocketAddr>, headers: HeaderMap| async move {
+            let host = headers.get(header::HOST).and_then(|host| host.to_str().ok()).unwrap_or(exchange::HOST);
+            let lookup = lookups.lock().await;
+            let is_trusted = (host == exchange::HOST || is_local_host(host)) && is_own_user(from, address).await;
+            drop(lookup);
+            match status().await.map(|status| serde_json::json!(status)) {
+                Ok(status) if is_trusted => json(StatusCode::OK, &Output::new(status, "").envelope()),
+                Ok(status) => json(StatusCode::OK, &public_status(status).envelope()),
                 Err(failure) => json(status_of(&failure), &failure.envelope()),
             }
         };
@@ -69,14 +105,32 @@ impl AdminListener {
             }
         };
         let routes = Router::new().route("/status", get(as_json)).route("/metrics", get(as_metrics)).with_state(status);
-        if let Err(error) = axum::serve(self.listener, routes).await {
+        if let Err(error) = axum::serve(self.listener, routes.into_make_service_with_connect_info::<SocketAddr>()).await
+        {
             tracing::error!(%error, "admin port stopped");
         }
         drop(self.keeping);
     }
 }
 
-fn json(status: StatusCode, body: &serde_json::Value) -> Response {
+/// Hides all text in a status, except in the fields that [`PUBLIC_TEXTS`] lists. `field` is the name of `value`.
+fn hide_texts(field: &str, value: &mut Value) {
+    match value {
+        Value::String(text) if !text.is_empty() && !PUBLIC_TEXTS.contains(&field) => HIDDEN.clone_into(text),
+        Value::Array(items) => items.iter_mut().for_each(|item| hide_texts(field, item)),
+        Value::Object(fields) => fields.iter_mut().for_each(|(field, value)| hide_texts(field, value)),
+        _ => {}
+    }
+}
+
+/// The status for a user other than root and the balancer's own.
+fn public_status(mut status: Value) -> Output {
+    hide_texts("", &mut status);
+    let warning = "errors, reasons and namespaces are hidden. To see them, run the command as root";
+    Output::new(status, "").warn([warning.to_owned()])
+}
+
+fn json(status: StatusCode, body: &Value) -> Response {
     (status, [(header::CONTENT_TYPE, "application/json")], body.to_string()).into_response()
 }
 
@@ -103,4 +157,25 @@ pub async fn ask(address: SocketAddr) -> Result<Output, Failure> {
     let expired =
         |_| Failure::timed_out(format!("the balancer on {address} did not respond within {} s", TIMEOUT.as_secs()));
     tokio::time::timeout(TIMEOUT, exchange).await.map_err(expired)?
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn text_is_hidden_unless_its_field_is_listed() {
+        let status = |text: &str| {
+            json!({
+                "primary": "db-1",
+                "ambiguous": ["db-1", "db-2"],
+                "nodes": [{ "node": "db-1", "healthy": false, "failures": 3, "probe_error": text, "aside": null }],
+                "namespaces": [{ "namespace": text, "relay": "fra", "viewers": 2, "reason": "" }],
+                "a_new_field": [text],
+            })
+        };
+        assert_eq!(public_status(status("hunter2")).data, status(HIDDEN));
+    }
 }

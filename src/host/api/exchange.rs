@@ -9,13 +9,16 @@ use serde_json::Value;
 
 use crate::output::errors::Failure;
 
+/// The `Host` header of every request.
+pub(super) const HOST: &str = "postroad";
+
 /// Builds a request. `known` is the entity tag of a cached response, which is sent as `If-None-Match`.
 pub fn request(method: Method, path: &str, body: Option<&Value>, known: &str) -> Result<Request<Full<Bytes>>, Failure> {
     let bytes = body.map_or_default(|body| Bytes::from(body.to_string()));
     let request = Request::builder()
         .method(method)
         .uri(path)
-        .header(header::HOST, "postroad")
+        .header(header::HOST, HOST)
         .header(header::CONTENT_TYPE, "application/json");
     let request = if known.is_empty() { request } else { request.header(header::IF_NONE_MATCH, known) };
     let request = request.body(Full::new(bytes));

@@ -207,7 +207,7 @@ pub const KEYS: &[Key] = &[
         default: Some("on"),
         example: "off",
         summary: "Whether this node serves the web console, which shows the whole cluster, and metrics at /metrics.",
-        reason: "every user of this host can read the console, and some may not be trusted",
+        reason: "every user of this host can read the metrics, and the names and states on the console",
     },
     Key {
         section: "console",
@@ -217,8 +217,7 @@ pub const KEYS: &[Key] = &[
         example: "[::1]:9440",
         summary: "The console's listen address. If the port is in use, the node logs this and runs without the \
                   console.",
-        reason: "only a loopback address can be read without a token, and any other address requires \
-                 console.certificate and tokens",
+        reason: "any address other than loopback requires console.certificate, and a token for every request",
     },
     Key {
         section: "console",

@@ -22,7 +22,7 @@ use postroad::{
     boot,
     config::{self, Config, Sources},
     console::{
-        actions::ActionFiles,
+        actions::{ActionFiles, Role},
         server::{ConsoleServer, serve},
     },
 };
@@ -49,6 +49,7 @@ pub(crate) struct Node {
     actors: Arc<NodeHandle>,
     serving: ApiServer,
     listening: ConsoleServer,
+    token: String,
     _directory: tempfile::TempDir,
 }
 
@@ -90,7 +91,10 @@ impl Node {
             let listening = serve(anywhere, None, serving.pages(), acting, false).await;
             (node, serving, listening.unwrap_or_else(|failure| panic!("{failure}")))
         });
-        Self { runtime, actors: node, serving, listening, _directory: directory }
+        let token =
+            ActionFiles::within(&config.node.data).make_token(&"bench".parse().expect("valid name"), Role::Read);
+        let token = token.unwrap_or_else(|failure| panic!("{failure}"));
+        Self { runtime, actors: node, serving, listening, token, _directory: directory }
     }
 
     /// Adds a tree of actors alongside the node's own. The console shows both.
@@ -112,7 +116,8 @@ impl Node {
         let console = self.listening.address;
         let mut stream = TcpStream::connect(console).expect("failed to connect to the console");
         stream.set_read_timeout(Some(WAIT_TIMEOUT)).expect("failed to set the socket timeout");
-        write!(stream, "GET {address} HTTP/1.1\r\nHost: {console}\r\n{accept}Connection: close\r\n\r\n")
+        let headers = format!("Host: {console}\r\nAuthorization: Bearer {}\r\n{accept}", self.token);
+        write!(stream, "GET {address} HTTP/1.1\r\n{headers}Connection: close\r\n\r\n")
             .expect("failed to send the request to the console");
         stream
     }

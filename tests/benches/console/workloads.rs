@@ -3,7 +3,11 @@
 use std::time::{Duration, Instant};
 
 use postroad_test_support::{
-    console::request, hosts::Hosts, ports::free_address, streams::Processes, wait::eventually,
+    console::{reader_url, request},
+    hosts::Hosts,
+    ports::free_address,
+    streams::Processes,
+    wait::eventually,
 };
 
 use super::pages;
@@ -19,6 +23,7 @@ const ADDRESSES: [&str; 4] = ["/", "/workloads", "/workloads/app-77", "/hosts/we
 pub(crate) fn measure() -> Vec<(&'static str, Duration)> {
     let console = free_address().to_string();
     let cluster = cluster(&console);
+    let console = reader_url(&cluster.0, 0, console);
     for number in 0..WORKLOADS {
         let first = NODES[1 + number % (NODES.len() - 1)];
         let second = NODES[1 + (number + 1) % (NODES.len() - 1)];

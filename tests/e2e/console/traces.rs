@@ -4,7 +4,7 @@ use std::{path::Path, process::Command};
 
 use postroad_test_support::{
     browser::Browser,
-    console::{json, request},
+    console::{json, open_page, request},
     demo::DemoFleet,
     paths, ports,
     skip::skip,
@@ -134,7 +134,7 @@ pub(super) fn replayed(fleet: &DemoFleet, console: &str) {
 /// Steps through the state after each message, which is recomputed from the journal, using both the keyboard and the
 /// slider.
 pub(super) fn time_travel(browser: &mut Browser, console: &str) {
-    browser.open(&format!("{console}/actor/node/control?node=web"));
+    open_page(browser, console, "/actor/node/control?node=web");
     eventually("the slider is shown", || {
         browser.number("return document.querySelectorAll('.time input[type=range]').length") > 0.0
     });
@@ -160,7 +160,7 @@ pub(super) fn time_travel(browser: &mut Browser, console: &str) {
 
 /// Clicking a message on an actor's page opens its trace, and each step links back to its actor.
 pub(super) fn timeline(browser: &mut Browser, console: &str, trace: &str) {
-    browser.open(&format!("{console}/trace/{trace}"));
+    open_page(browser, console, &format!("/trace/{trace}"));
     eventually("the timeline is drawn", || {
         browser.number("return document.querySelectorAll('svg.timeline rect.turn').length") > 5.0
     });
@@ -172,7 +172,7 @@ pub(super) fn timeline(browser: &mut Browser, console: &str, trace: &str) {
     browser.run("document.querySelector('table.steps td.path a').click()");
     eventually("a step links to its actor", || browser.text("return location.pathname").starts_with("/actor/"));
     eventually("the URL points to that message", || browser.text("return location.search").contains("at="));
-    browser.open(&format!("{console}/actor/node/sessions/relay-1?node=web"));
+    open_page(browser, console, "/actor/node/sessions/relay-1?node=web");
     eventually("messages are listed", || browser.number("return document.querySelectorAll('a.trace').length") > 0.0);
     browser.run("window.here = 1");
     browser.keys("jf");

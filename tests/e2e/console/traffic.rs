@@ -4,7 +4,7 @@ use std::{fs, io::Read as _, net::TcpStream};
 
 use postroad_test_support::{
     browser::{Browser, Mode},
-    console::{json, request},
+    console::{json, open_page, request},
     demo::DemoFleet,
     mysql_node::{CUSTOM, MysqlNode},
     ports,
@@ -125,7 +125,7 @@ impl Traffic {
         };
         check_pages(browser, console, &[("links", "/links"), ("addresses", "/addresses"), ("balancers", "/balancers")]);
         browser.mode(Mode { dark: false, width: 1_400, height: 900 });
-        browser.open(&format!("{console}/"));
+        open_page(browser, console, "/");
         browser.keys("gi");
         eventually("the worst link is listed first", || {
             self.fail_again();
@@ -145,7 +145,7 @@ impl Traffic {
             browser.text("return document.querySelector('main').innerText").contains(MARKUP)
         });
         assert_eq!(browser.run("return document.getElementById('made')"), Value::Null);
-        browser.open(&format!("{console}/links?q=%22%3E%3Cimg%20src=x%20id=made%3E"));
+        open_page(browser, console, "/links?q=%22%3E%3Cimg%20src=x%20id=made%3E");
         assert_eq!(browser.text("return document.querySelector('input[name=q]').value"), format!("\">{MARKUP}"));
         assert_eq!(browser.run("return document.getElementById('made')"), Value::Null);
     }

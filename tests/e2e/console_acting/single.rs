@@ -7,7 +7,7 @@ use std::{
 
 use postroad_test_support::{
     browser::Browser,
-    console::{act, act_from, json, request},
+    console::{act, act_from, json, open_page, request},
     paths, ports,
     programs::there,
     skip::skip,
@@ -99,6 +99,7 @@ fn actions_need_a_token_and_a_reason() {
     let token = single.run("127.0.0.1:0", &["console", "--make-token", "ann"]);
     let token = token["data"]["token"].as_str().unwrap_or_else(|| panic!("{token}")).to_owned();
     let form = |token: &str| format!("do=restart&what=node%2Fcontrol&reason=it+looked+odd&token={token}");
+    let console = format!("{}/#key={token}", single.console);
     single.start("off");
     let (status, response) = act(&single.console, &form(&token));
     assert_eq!((status, response.contains("CONSOLE_READ_ONLY")), (403, true), "{response}");
@@ -107,12 +108,11 @@ fn actions_need_a_token_and_a_reason() {
     assert_eq!((status, response.contains("CROSS_SITE")), (403, true), "{response}");
     let (status, response) = act(&single.console, &form("guess"));
     assert_eq!((status, response.contains("TOKEN_WRONG")), (401, true), "{response}");
-    let restarts =
-        |single: &SingleNode| json(&single.console, "/actor/node/control")["data"]["actor"]["restarts"].as_u64();
-    assert_eq!(restarts(&single), Some(0), "no action should have run yet");
+    let restarts = || json(&console, "/actor/node/control")["data"]["actor"]["restarts"].as_u64();
+    assert_eq!(restarts(), Some(0), "no action should have run yet");
     let (status, response) = act(&single.console, &form(&token));
     assert_eq!(status, 303, "{response}");
-    eventually("the actor was restarted", || restarts(&single) == Some(1));
+    eventually("the actor was restarted", || restarts() == Some(1));
     let (status, response) = act(&single.console, &format!("do=restart&what=nobody&reason=because&token={token}"));
     assert_eq!((status, response.contains("ACTOR_UNKNOWN")), (404, true), "{response}");
     let agreed = single.run("127.0.0.1:0", &["audit"]);
@@ -124,11 +124,11 @@ fn actions_need_a_token_and_a_reason() {
     assert_eq!((&lines[0]["by"], &lines[0]["outcome"]), (&Value::from("ann"), &Value::from("done")), "{audit}");
     assert_eq!(lines[0]["action"], "restart actor node/control");
     assert_eq!(lines[1]["outcome"], "ACTOR_UNKNOWN");
-    let (_, _, page) = request(&single.console, "GET", "/act", "");
+    let (_, _, page) = request(&console, "GET", "/act", "");
     assert!(page.contains("it looked odd") && !page.contains(&token), "{page}");
     if there("chromedriver") {
         let mut browser = Browser::start();
-        browser.open(&format!("{}/act", single.console));
+        open_page(&mut browser, &console, "/act");
         browser.run(
             "window.form = document.querySelector('form.action-form input[value=restart]').form; \
                      form.what.value = 'node/self'; form.reason.value = 'by a browser';",
@@ -229,7 +229,7 @@ fn other_machines_need_a_token_and_tls_to_read() {
     eventually("failed to connect to the console", || TcpStream::connect(format!("127.0.0.1:{port}")).is_ok());
     let there = format!("https://{outside}:{port}");
     let here = format!("https://127.0.0.1:{port}/");
-    // Only loopback needs no token, and only with its own host names.
+    // Only loopback gets the summary without a token, and only with its own host names.
     assert_eq!(curl(&[&here]).0, 200);
     assert_eq!(curl(&["-H", "Host: evil.example", &here]).0, 403);
     let page = format!("{there}/actors");

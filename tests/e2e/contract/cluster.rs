@@ -138,7 +138,10 @@ fn pattern(path: &str) -> String {
 }
 
 /// Requests every current and former URL from the console and the admin ports, and records the kind of each response.
-fn addresses(tour: &Tour, found: &mut Lines) {
+fn addresses(tour: &mut Tour, found: &mut Lines) {
+    let line = "console --make-token reader-1 --role read".to_owned();
+    let created = tour.attempt(&Step { node: "ams-1".to_owned(), line, ..Step::default() }).json;
+    let token = created["data"]["token"].as_str().unwrap_or_else(|| panic!("{created}"));
     let pages = PAGES.iter().map(|page| page.path.replace("PATH", "node/control").replace("ID", "{trace}"));
     let mut names: Vec<String> = pages.map(|path| format!("ams-1-console GET {path}")).collect();
     names.extend(script::lines_under("tour.txt", "addresses"));
@@ -151,7 +154,8 @@ fn addresses(tour: &Tour, found: &mut Lines) {
         let address = tour.fill(&format!("{{{port}}}"));
         let Ok(tcp) = TcpStream::connect(&address) else { continue };
         tcp.set_read_timeout(Some(WAIT_TIMEOUT)).unwrap();
-        let response = http::ask(tcp, &address, method, &tour.fill(path), "").unwrap();
+        let headers = format!("Host: {address}\r\nAuthorization: Bearer {token}\r\n");
+        let response = http::ask_with(tcp, &headers, method, &tour.fill(path), "").unwrap();
         if !matches!(response.word(1), "400" | "404" | "405") {
             found.add(
                 &name,
@@ -232,7 +236,7 @@ fn observe(optional: &Optional) -> (LinesByFile, LinesByFile) {
     let is_own = super::other_program().is_none();
     let mut tour = Tour::new(super::program(), super::program());
     let mut once = take_all(&mut tour, "build");
-    addresses(&tour, once.get_mut(ROUTES).unwrap());
+    addresses(&mut tour, once.get_mut(ROUTES).unwrap());
     settings(&mut tour, once.get_mut(SETTINGS).unwrap());
     for (method, path) in api::routes().filter(|_| is_own) {
         once.get_mut(ROUTES).unwrap().add(format!("api {method} {}", pattern(&format!("/api/{path}"))), "route");

@@ -5,7 +5,7 @@ use std::{fs, os::unix::fs::PermissionsExt as _};
 use postroad_api::status::workload::WorkloadStatus;
 use postroad_core::time::WallTime;
 use postroad_test_support::{
-    console::request,
+    console::{reader_url, request},
     data_hosts::{DATA, DataHosts},
 };
 use rustix::process::Signal;
@@ -44,7 +44,11 @@ fn copy_status_is_shown_everywhere_and_stale_copy_raises_alert() {
     assert_eq!(json!([status["has_data"], status["next"], status["reason"]]), json!([true, null, null]), "{status}");
 
     let networks = fleet.hosts().networks();
-    let page = move |path: &'static str| networks.on(0, move || request(CONSOLE, "GET", path, "").2);
+    let console = reader_url(fleet.hosts(), 0, CONSOLE);
+    let page = move |path: &'static str| {
+        let console = console.clone();
+        networks.on(0, move || request(&console, "GET", path, "").2)
+    };
     fleet.bed.eventually("the console and the metrics show the copy", || {
         let workloads = page("/workloads") + &page("/workloads/app");
         let metrics = page("/metrics");

@@ -45,17 +45,22 @@ pub(super) fn its_key_operates_as_the_user(laptop: &Laptop) {
     for own in [kim.console.as_str(), address("url")] {
         for path in ["/", "/workloads/app"] {
             let (status, _, page) = request(own, "GET", path, "");
-            assert!(status == 200 && page.contains("fra-1"), "{own}{path}: {page}");
+            assert!(status == 200 && page.contains("fra-1") && page.contains("not signed in"), "{own}{path}: {page}");
+        }
+        for path in ["/api/console/workloads/app", "/api/console/audit"] {
+            assert_eq!(request(own, "GET", path, "").0, 403, "{own}{path}");
         }
         assert_eq!(request(own, "GET", "/", "Host: other.example\r\n").0, 403);
     }
+    assert!(kim.get("/workloads/app").text().contains("/do/workload/"));
     // Only the node's own console has metrics.
     assert!(request(address("url"), "GET", "/metrics", "").2.contains("postroad_severity"));
 
     let target = TcpListener::bind("127.0.0.1:0").unwrap();
     let inputs = format!("name=db&from=ams-1={}&to=fra-1={}", free_address(), target.local_addr().unwrap());
-    reader.submit("/do/link/add", &inputs).refused(403, "TOKEN_MISSING");
-    kim.with_key("guess").submit("/do/link/add", &inputs).refused(403, "TOKEN_WRONG");
+    let form = format!("{}&{inputs}", kim.open_form("/do/link/add"));
+    reader.post("/do/link/add", &form).refused(403, "TOKEN_MISSING");
+    kim.with_key("guess").post("/do/link/add", &form).refused(403, "TOKEN_WRONG");
     kim.with_origin(address("url")).submit("/do/link/add", &inputs).refused(403, "CROSS_SITE");
     laptop.cli("link show db").failed(3, "LINK_UNKNOWN");
     kim.submit("/do/link/add", &inputs).done();

@@ -3,6 +3,7 @@
 use std::{
     io::{BufRead as _, BufReader, Read as _, Write as _},
     net::TcpStream,
+    time::Instant,
 };
 
 use serde_json::Value;
@@ -152,6 +153,25 @@ impl PendingResponse {
             if let Some(found) = event.get(kind) {
                 return found.clone();
             }
+        }
+    }
+
+    /// Reads a stream until it has sent this text.
+    #[track_caller]
+    pub fn await_text(&mut self, text: &str) {
+        let deadline = Instant::now() + WAIT_TIMEOUT;
+        while !self.events.contains(text) {
+            let length = self.body.read_line(&mut self.events).unwrap_or_default();
+            assert!(length > 0 && Instant::now() < deadline, "{} has no {text}:\n{}", self.request, self.events);
+        }
+    }
+
+    /// Reads a stream until the console ends it.
+    #[track_caller]
+    pub fn await_end(mut self) {
+        let deadline = Instant::now() + WAIT_TIMEOUT;
+        while self.body.read_line(&mut String::new()).expect("the stream should end") > 0 {
+            assert!(Instant::now() < deadline, "{} does not end", self.request);
         }
     }
 

@@ -80,8 +80,19 @@ impl Message {
     }
 }
 
-pub fn ask(mut stream: impl Read + Write, host: &str, method: &str, path: &str, body: &str) -> io::Result<Message> {
-    let head = format!("{method} {path} HTTP/1.1\r\nHost: {host}\r\nContent-Length: {}\r\n\r\n", body.len());
+pub fn ask(stream: impl Read + Write, host: &str, method: &str, path: &str, body: &str) -> io::Result<Message> {
+    ask_with(stream, &format!("Host: {host}\r\n"), method, path, body)
+}
+
+/// Like [`ask`], with these header lines.
+pub fn ask_with(
+    mut stream: impl Read + Write,
+    headers: &str,
+    method: &str,
+    path: &str,
+    body: &str,
+) -> io::Result<Message> {
+    let head = format!("{method} {path} HTTP/1.1\r\n{headers}Content-Length: {}\r\n\r\n", body.len());
     Message { head, body: body.to_owned() }.send(&mut stream)?;
     Message::read(&mut BufReader::new(stream))
 }

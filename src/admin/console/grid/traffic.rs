@@ -20,7 +20,7 @@ use crate::{
 /// How many consumers of a link the browser shows. The page's JSON has all of them.
 const CONSUMERS_SHOWN: usize = 3;
 
-const fn state(condition: Condition) -> State {
+pub(in crate::console) const fn state(condition: Condition) -> State {
     match condition {
         Condition::Failing => State::Bad,
         Condition::Degraded => State::Warn,

@@ -32,15 +32,25 @@ const RENDER_DELAY_FACTOR: u32 = 150;
 /// The maximum delay, so that pages on a slow node are still updated.
 const REFRESH_INTERVAL_MAX: Duration = Duration::from_secs(3);
 
+/// What a stream shows.
+pub(super) enum Content {
+    Page {
+        path: String,
+        query: Query,
+    },
+    /// The summary, for a browser that has no credential.
+    Summary,
+}
+
 impl Console {
     /// Streams a page's content whenever it changes, until the browser disconnects.
-    pub(super) fn follow(self, path: String, query: Query) -> Response {
+    pub(super) fn follow(self, content: Content) -> Response {
         let Ok(permit) = Arc::clone(&self.followed).try_acquire_owned() else {
             let failure = Failure::refused("CONSOLE_FULL", format!("{STREAMS_MAX} pages are already open"));
             return plain(StatusCode::SERVICE_UNAVAILABLE, "text/plain", failure.to_string());
         };
         let rest = Duration::ZERO;
-        let following = LiveStream { console: self, path, query, last: String::new(), rest, _permit: permit };
+        let following = LiveStream { console: self, content, last: String::new(), rest, _permit: permit };
         let events = stream::unfold(following, |mut following| async move {
             let event = following.next().await;
             Some((Ok::<Event, Infallible>(event), following))
@@ -52,8 +62,7 @@ impl Console {
 /// The state of one open page's stream.
 struct LiveStream {
     console: Console,
-    path: String,
-    query: Query,
+    content: Content,
     last: String,
     /// The delay before the next render.
     rest: Duration,
@@ -64,7 +73,10 @@ impl LiveStream {
     async fn next(&mut self) -> Event {
         sleep(self.rest).await;
         let began = Instant::now();
-        let rendered = self.console.render_page(&self.path, &self.query).await;
+        let rendered = match &self.content {
+            Content::Page { path, query } => self.console.render_page(path, query).await,
+            Content::Summary => self.console.render_summary("/").await,
+        };
         let inner = html::inner(&rendered.frame, &rendered.main).into_string();
         self.rest = delay_after(began.elapsed());
         if inner == self.last {

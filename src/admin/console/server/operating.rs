@@ -1,8 +1,7 @@
 //! Handles the requests that only operators may make: running operations, answering their prompts, reading logs, and
 //! listing adoptable containers.
 //!
-//! Each request is a POST, so that the browser sends its origin. The script adds the operator's key to the request. No
-//! cookie is used, because a browser would send it to every port on the machine.
+//! Each request is a POST, so that the browser sends its origin.
 
 use std::{
     convert::Infallible,
@@ -28,7 +27,7 @@ use tokio::{
     time::{sleep, timeout},
 };
 
-use super::{Console, acting::FORM_BYTES_MAX, plain, source::Source};
+use super::{Console, access::Credential, acting::FORM_BYTES_MAX, plain, request::RequestHead, source::Source};
 use crate::{
     console::{
         actions::ConsoleAuditEntry,
@@ -59,7 +58,7 @@ const LOG_LINES: &str = "1000";
 
 /// Whether this module handles a POST to this path.
 pub(super) fn handles_post(path: &str) -> bool {
-    let is_known = matches!(path, "/operator" | "/answer" | "/adoptable");
+    let is_known = matches!(path, "/answer" | "/adoptable");
     is_known || path.starts_with("/logs/") || operation_at(path).is_some()
 }
 
@@ -73,7 +72,7 @@ pub(super) fn refusal(failure: &Failure) -> Response {
     plain(status, "application/json", failure.envelope().to_string())
 }
 
-fn data(value: &Value) -> Response {
+pub(super) fn data(value: &Value) -> Response {
     plain(StatusCode::OK, "application/json", json!({ "data": value }).to_string())
 }
 
@@ -108,30 +107,29 @@ impl Console {
         plain(status, "text/html; charset=utf-8", page.into_string())
     }
 
-    /// Handles a request that [`handles_post`] accepted. `ours` is true if it came from one of this console's pages.
-    pub(super) async fn operate(
-        self,
-        ours: bool,
-        authorization: &str,
-        path: &str,
-        query: &Query,
-        body: Body,
-    ) -> Response {
-        if !ours {
+    /// Handles a request that [`handles_post`] accepted.
+    pub(super) async fn operate(self, credential: &Credential, request: &RequestHead, body: Body) -> Response {
+        if !request.is_same_site() {
             let message = "the request was not sent by a page of this console";
             return refusal(&Failure::refused("CROSS_SITE", message).hint("Use the buttons on its pages"));
         }
-        let authorization = authorization.to_owned();
-        let path = path.to_owned();
-        let query = query.clone();
+        let operator = credential.operator();
+        let path = request.path.clone();
+        let query = request.query.clone();
         // Spawn a task, because the handler is dropped if the browser disconnects. The audit log would then list a
         // command that never started.
-        let work = tokio::spawn(async move { Box::pin(self.operated(&authorization, &path, &query, body)).await });
+        let work = tokio::spawn(async move { Box::pin(self.operated(operator, &path, &query, body)).await });
         let response = work.await.unwrap_or_else(|_| Err(Failure::failed("NO_RUNTIME", "the request was interrupted")));
         response.unwrap_or_else(|failure| refusal(&failure))
     }
 
-    async fn operated(self, authorization: &str, path: &str, query: &Query, body: Body) -> Result<Response, Failure> {
+    async fn operated(
+        self,
+        operator: Result<Name, Failure>,
+        path: &str,
+        query: &Query,
+        body: Body,
+    ) -> Result<Response, Failure> {
         let too_long = |_| Failure::usage(format!("the form is larger than {FORM_BYTES_MAX} bytes"));
         let body = to_bytes(body, FORM_BYTES_MAX).await.map_err(too_long)?;
         let values = Values::parse(&String::from_utf8_lossy(&body));
@@ -142,11 +140,6 @@ impl Console {
             let _permit = self.answered.acquire().await;
             let form = self.source.form(operation, query.get("of")).await?;
             return Ok(data(&json!({ "command": form.command(&values)?.line() })));
-        }
-        let operator = self.source.operator(authorization).await;
-        // Every page makes this request, so it is not an error if the user is not an operator.
-        if path == "/operator" {
-            return Ok(data(&json!({ "operator": operator.ok() })));
         }
         let operator = operator?;
         if let Some(operation) = operation {

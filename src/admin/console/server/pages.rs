@@ -25,10 +25,10 @@ use crate::{
     model::{overview::Overview, query::Query},
 };
 
-/// The API paths that console readers may use: the console's pages, and the servers of each route.
-const OPEN_API: &[&str] = &["/api/console/", "/api/health/routes"];
+/// The API paths that a credential gives access to.
+const PAGES_API: &str = "/api/console/";
 
-/// The node's log is only for commands. Every user on the host may read the console, but not the journal.
+/// The node's log is only for commands, because a token does not give access to the journal.
 const CLOSED_API: &str = "/api/console/log";
 
 const HOST_PAGE: &str = "/hosts/NAME";
@@ -42,7 +42,7 @@ fn source(path: &str) -> Result<String, Failure> {
     if page || path.starts_with("/recording/") {
         return Ok(api_path(path));
     }
-    if OPEN_API.iter().any(|open| path.starts_with(open)) && !path.starts_with(CLOSED_API) {
+    if path.starts_with(PAGES_API) && !path.starts_with(CLOSED_API) {
         return Ok(path.to_owned());
     }
     let pages: Vec<&str> = html::PAGES.iter().map(|page| page.path).collect();
@@ -58,10 +58,16 @@ pub(super) fn shows_output(path: &str) -> bool {
 
 /// A rendered page.
 pub(super) struct RenderedPage {
-    title: String,
+    pub(super) title: String,
     pub(super) frame: Frame,
     pub(super) main: Markup,
-    status: StatusCode,
+    pub(super) status: StatusCode,
+}
+
+impl RenderedPage {
+    pub(super) fn into_response(self) -> Response {
+        plain(self.status, "text/html; charset=utf-8", html::page(&self.frame, &self.title, &self.main).into_string())
+    }
 }
 
 impl Console {
@@ -128,12 +134,6 @@ impl Console {
             now: postroad_host::output::format::now(),
         };
         html::actions::render(&shown, query)
-    }
-
-    pub(super) async fn page(&self, path: &str, query: &Query) -> Response {
-        let rendered = self.render_page(path, query).await;
-        let page = html::page(&rendered.frame, &rendered.title, &rendered.main).into_string();
-        plain(rendered.status, "text/html; charset=utf-8", page)
     }
 
     pub(super) async fn json(&self, path: &str, query: &Query, known: &str) -> Response {
@@ -220,9 +220,7 @@ mod tests {
     fn page_paths_map_to_api_paths() {
         assert_eq!(source("/").unwrap(), "/api/console/overview");
         assert_eq!(source("/actor/node/relay").unwrap(), "/api/console/actor/node/relay");
-        for open in ["/api/console/tree", "/api/health/routes", "/api/health/routes/web"] {
-            assert_eq!(source(open).unwrap(), open);
-        }
+        assert_eq!(source("/api/console/tree").unwrap(), "/api/console/tree");
         for none in ["/act", "/actor", "/treetop", "/api/leave", "/api/health/servers", "/api/console/log/"] {
             assert_eq!(source(none).unwrap_err().code, "PAGE_UNKNOWN", "{none}");
         }

@@ -1,8 +1,8 @@
-//! The console's data source and operator authentication. On a node, the console calls the node's own API. On an
+//! The console's data source and its credentials. On a node, the console calls the node's own API. On an
 //! operator's machine, it queries the hosts over ssh like any command, so it survives the loss of any host and runs no
 //! JavaScript from them.
 
-use std::{net::SocketAddr, sync::Arc};
+use std::sync::Arc;
 
 use axum::{
     http::{Method, StatusCode},
@@ -21,8 +21,8 @@ use super::responses::plain;
 use crate::{
     api::server::ConsoleApi,
     console::{
-        actions::{ActionFiles, Role},
-        listener::{Authenticator, Requester, token_in},
+        actions::{ActionFiles, Identity, Role},
+        listener::Authenticator,
         metrics,
         page::read,
         sessions::hash,
@@ -97,32 +97,14 @@ impl Source {
         }
     }
 
-    /// Identifies a reader from the request's address and `Authorization` header.
-    pub(super) async fn identify(&self, from: SocketAddr, authorization: &str) -> Result<Requester, Failure> {
+    /// Returns the holder of a token or key, or `None` if it is not valid.
+    pub(super) async fn identify(&self, secret: &str) -> Result<Option<Identity>, Failure> {
         match self {
-            Self::Node(node) => node.authenticator.identify(from, authorization).await,
-            // This console only listens on loopback.
-            Self::Afar(_) => Ok(Requester::Local),
-        }
-    }
-
-    /// Identifies the operator from the key or token in the `Authorization` header.
-    pub(super) async fn operator(&self, authorization: &str) -> Result<Name, Failure> {
-        let hint = "Open the address that postroad console --web prints";
-        let Some(secret) = token_in(authorization) else {
-            return Err(Failure::refused("TOKEN_MISSING", "only an operator may do this").hint(hint));
-        };
-        match self {
-            Self::Afar(afar) if hash(&secret) == afar.key_hash => Ok(afar.user.clone()),
-            Self::Afar(_) => Err(Failure::refused("TOKEN_WRONG", "invalid key for this console").hint(hint)),
-            Self::Node(node) => match node.actions.authenticate(&secret, Role::Operate) {
-                Err(failure) if failure.code == "TOKEN_WRONG" => {
-                    node.authenticator.wait().await?;
-                    let token = "postroad console --make-token NAME --role operate";
-                    Err(failure.hint(format!("{hint}, or create a token on this host: {token}")))
-                }
-                found => found,
-            },
+            Self::Node(node) => node.authenticator.identify(secret).await,
+            Self::Afar(afar) => {
+                let is_valid = hash(secret) == afar.key_hash;
+                Ok(is_valid.then(|| Identity { name: afar.user.clone(), role: Role::Operate }))
+            }
         }
     }
 }
