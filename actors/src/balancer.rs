@@ -105,7 +105,6 @@ pub struct BalancerConfig {
     /// The maximum number of open connections.
     pub capacity: usize,
     /// How long a node may be stale before its read connections are closed. `None` means that they are never closed.
-    #[doc(hidden)]
     pub stale_grace: Option<Duration>,
 }
 

@@ -313,3 +313,45 @@ fn transactions_from_another_source_do_not_hide_replica_lag() {
         balancer.settle("1", &["2"]);
     }
 }
+
+// DB-20
+#[test]
+fn read_connections_to_a_lagging_replica_are_closed_unless_a_dump_causes_the_lag() {
+    let Some(cluster) = Mariadb::start(2) else { return };
+    let proxy = format!("engine = \"mariadb\"\nsource = \"{BALANCER}\"");
+    let monitor = format!("user = \"monitor\"\npassword = \"{MONITOR_PASSWORD}\"\nperiod_ms = 300\ntimeout_ms = 3000");
+    let balancer =
+        Balancer::start(&proxy, &cluster.lines(), &monitor, "max_lag_seconds = 1\nclose_ro_after_lag_seconds = 2");
+    cluster.ask(0, "CREATE TABLE shop.orders (id INT)");
+    for node in 1..3 {
+        until("the table is replicated", || (cluster.ask(node, "SHOW TABLES IN shop") == "orders").then_some(()));
+    }
+    let run = |client: &mut Child, query: &str| {
+        writeln!(client.stdin.as_mut().unwrap(), "{query}; SELECT @@server_id;").unwrap();
+        let mut line = String::new();
+        BufReader::new(client.stdout.as_mut().unwrap()).read_line(&mut line).unwrap();
+        line.trim().to_owned()
+    };
+    let [mut dump, pooled] = ["2", "3"].map(|id| {
+        until(id, || {
+            let mut client = session(balancer.ro);
+            if run(&mut client, "DO 0") == id {
+                return Some(client);
+            }
+            client.wait().unwrap();
+            None
+        })
+    });
+    assert_eq!(run(&mut dump, "LOCK TABLES shop.orders READ"), "2");
+    cluster.ask(0, "INSERT INTO shop.orders VALUES (1)");
+    balancer.reported("2", "no_reads", "behind");
+
+    // Node 3 falls behind later than node 2, for a reason that is not its sessions' fault.
+    cluster.ask(2, "STOP SLAVE SQL_THREAD");
+    cluster.ask(0, "INSERT INTO shop.orders VALUES (2)");
+    until("the session on node 3 is closed", || balancer.log().find("closed 1 read connections to 3"));
+    assert_eq!(run(&mut dump, "UNLOCK TABLES"), "2");
+    for mut client in [dump, pooled] {
+        client.wait().unwrap();
+    }
+}

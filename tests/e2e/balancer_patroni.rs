@@ -3,8 +3,10 @@
 
 use std::{
     collections::BTreeSet,
+    io::{BufRead as _, BufReader, Write as _},
+    net::TcpListener,
     sync::{
-        Mutex,
+        Arc, Mutex,
         atomic::{AtomicBool, Ordering},
     },
     time::{Duration, Instant},
@@ -12,7 +14,7 @@ use std::{
 
 use postroad_test_support::{
     balancer::Balancer,
-    patroni::{LOCK_SECONDS, Patroni},
+    patroni::{DEFAULT_PORT, LOCK_SECONDS, Patroni},
     servers::{APPLICATION_PASSWORD, MONITOR_PASSWORD, until},
 };
 
@@ -58,6 +60,15 @@ impl Writer {
 
     fn count(&self) -> usize {
         self.acknowledged.lock().unwrap().len()
+    }
+
+    #[track_caller]
+    fn check_nothing_is_lost(&self, cluster: &Patroni, primary: usize) {
+        let kept = cluster.query(primary, "SELECT id FROM orders");
+        let kept: BTreeSet<i32> = kept.lines().map(|line| line.parse().unwrap()).collect();
+        let acknowledged = self.acknowledged.lock().unwrap();
+        let lost = acknowledged.iter().filter(|(_, id)| !kept.contains(id)).count();
+        assert_eq!(lost, 0, "{lost} of {} acknowledged writes were lost", acknowledged.len());
     }
 }
 
@@ -115,9 +126,59 @@ fn no_acknowledged_write_is_lost_when_patroni_dies_or_switches_over() {
         writer.ended.store(true, Ordering::Relaxed);
     });
 
-    let kept = cluster.query(0, "SELECT id FROM orders");
-    let kept: BTreeSet<i32> = kept.lines().map(|line| line.parse().unwrap()).collect();
-    let acknowledged = writer.acknowledged.into_inner().unwrap();
-    let lost: Vec<i32> = acknowledged.iter().map(|(_, id)| *id).filter(|id| !kept.contains(id)).collect();
-    assert_eq!(lost, Vec::<i32>::new(), "some of the {} acknowledged writes were lost", acknowledged.len());
+    writer.check_nothing_is_lost(&cluster, 0);
+}
+
+/// Writes through a balancer with default settings while `fail` makes Patroni fail on the primary. Returns the
+/// balancer's log.
+fn fail_over_with_default_settings(mut cluster: Patroni, fail: impl FnOnce(&mut Patroni)) -> String {
+    cluster.make_accounts();
+    let nodes = format!("db-1 = \"{}\"\ndb-2 = \"{}\"\n", cluster.address(0), cluster.address(1));
+    let monitor = format!("user = \"monitor\"\npassword = \"{MONITOR_PASSWORD}\"");
+    let balancer = Balancer::start("engine = \"postgres\"", &nodes, &monitor, "");
+    balancer.settle("db-1", &["db-2"]);
+    let writer = Arc::new(Writer::default());
+    let writing = std::thread::spawn({
+        let writer = Arc::clone(&writer);
+        let port = balancer.rw;
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+        move || runtime.block_on(writer.write(port))
+    });
+    until("some writes succeed", || (writer.count() > 400).then_some(()));
+
+    fail(&mut cluster);
+    until("db-2 is the primary", || (balancer.primary().as_deref() == Some("db-2")).then_some(()));
+    let before = writer.count();
+    until("writes go to db-2", || (writer.count() > before + 50).then_some(()));
+    writer.ended.store(true, Ordering::Relaxed);
+    writing.join().unwrap();
+    assert_eq!(cluster.query(0, "SELECT pg_is_in_recovery()"), "f", "the old primary should still accept writes");
+    writer.check_nothing_is_lost(&cluster, 1);
+    balancer.log()
+}
+
+// DB-24
+#[test]
+fn patroni_on_its_default_port_is_found_and_no_write_is_lost_when_it_hangs() {
+    let Some(cluster) = Patroni::start_on_default_port() else { return };
+    let log = fail_over_with_default_settings(cluster, |cluster| cluster.freeze_agent(0));
+    assert!(log.contains("Patroni manages db-1; using its REST API"), "{log}");
+}
+
+#[test]
+fn patroni_on_another_port_is_detected_and_no_write_is_lost_when_it_dies() {
+    let Some(cluster) = Patroni::start() else { return };
+    // The default port belongs to the Patroni of another database, which always holds its lock.
+    for member in 0..2 {
+        let listener = TcpListener::bind((cluster.host(member), DEFAULT_PORT)).unwrap();
+        std::thread::spawn(move || {
+            for mut client in listener.incoming().flatten() {
+                BufReader::new(&client).lines().map_while(Result::ok).find(String::is_empty);
+                let body = r#"{"postmaster_start_time": "2026-01-02 03:04:05.678901+00:00"}"#;
+                let _ = write!(client, "HTTP/1.0 200 OK\r\nContent-Length: {}\r\n\r\n{body}", body.len());
+            }
+        });
+    }
+    let log = fail_over_with_default_settings(cluster, |cluster| cluster.kill_agent(0));
+    assert!(log.contains("set [monitor] patroni_port"), "{log}");
 }

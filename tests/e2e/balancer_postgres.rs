@@ -666,11 +666,12 @@ fn account_errors_close_no_connections(cluster: &PostgresCluster, balancer: &Bal
 }
 
 #[test]
-fn closes_read_connections_to_a_lagging_standby_when_configured() {
+fn closes_read_connections_to_a_lagging_standby_after_the_configured_time() {
     let Some(cluster) = PostgresCluster::start(1, false) else { return };
-    let options = ["close_ro_after_lag_seconds = 1", "close_ro_after_lag_seconds = 600", ""];
+    let options =
+        ["close_ro_after_lag_seconds = 1", "close_ro_after_lag_seconds = 600", "close_ro_after_lag_seconds = 0"];
     let balancers = options.map(|option| balance(&cluster, &[0, 1], &format!("max_lag_seconds = 2\n{option}")));
-    let [closed, within_grace, by_default] = balancers.each_ref().map(|balancer| {
+    let [closed, within_grace, never] = balancers.each_ref().map(|balancer| {
         until("a read session is open", || {
             Some(Session::open(balancer.ro)).filter(|open| open.node().as_deref() == Some("db-2"))
         })
@@ -682,7 +683,57 @@ fn closes_read_connections_to_a_lagging_standby_when_configured() {
     until("the read session is closed", || closed.node().is_none().then_some(()));
     until("the session is logged", || closing.log().find("closed 1 read connections to db-2: it is"));
     assert_eq!(reached(closing.ro).as_deref(), Ok("db-1"));
-    assert!([writer, within_grace, by_default].iter().all(|open| open.node().is_some()));
+    assert!([writer, within_grace, never].iter().all(|open| open.node().is_some()));
+}
+
+// DB-20. The primary is idle, so the standby has no lag.
+#[test]
+fn closes_read_connections_to_a_disconnected_standby_by_default() {
+    let Some(cluster) = PostgresCluster::start(1, false) else { return };
+    let balancer = balance(&cluster, &[0, 1], "");
+    balancer.settle("db-1", &["db-2"]);
+    let pooled = Session::open(balancer.ro);
+    assert_eq!(pooled.node().as_deref(), Some("db-2"));
+    let since = Instant::now();
+    cluster.ask(1, "ALTER SYSTEM SET primary_conninfo = ''");
+    cluster.ask(1, "SELECT pg_reload_conf()");
+    std::thread::sleep(Duration::from_secs(55));
+    assert!(pooled.closed_after(since) >= Duration::from_mins(1));
+    assert_eq!(reached(balancer.ro).as_deref(), Ok("db-1"));
+}
+
+#[test]
+fn query_that_blocks_replay_is_not_closed_for_the_lag_that_it_causes() {
+    let Some(cluster) = PostgresCluster::start(2, false) else { return };
+    let balancer = balance(&cluster, &[0, 1, 2], "max_lag_seconds = 1\nclose_ro_after_lag_seconds = 2");
+    asked(balancer.rw, "CREATE TABLE orders (id int)");
+    cluster.ask(1, "ALTER SYSTEM SET max_standby_streaming_delay = -1");
+    cluster.ask(1, "SELECT pg_reload_conf()");
+    let [dump, pooled] = ["db-2", "db-3"].map(|node| {
+        until(node, || Some(Session::open(balancer.ro)).filter(|open| open.node().as_deref() == Some(node)))
+    });
+    let run = |query: &str| dump.runtime.block_on(dump.client.batch_execute(query));
+    until("the table is replicated", || run("TABLE orders").ok());
+    run("BEGIN; LOCK orders IN ACCESS SHARE MODE").unwrap();
+    asked(balancer.rw, "ALTER TABLE orders ADD note text");
+    balancer.reported("db-2", "no_reads", "behind");
+
+    // db-3 falls behind later than db-2, for a reason that is not its sessions' fault.
+    cluster.ask(2, "SELECT pg_wal_replay_pause()");
+    asked(balancer.rw, "INSERT INTO orders VALUES (1)");
+    until("the session on db-3 is closed", || (!pooled.is_open()).then_some(()));
+    run("COMMIT").unwrap();
+}
+
+// Otherwise any application could stop all writes.
+#[test]
+fn application_cannot_pose_as_patroni() {
+    let Some(cluster) = PostgresCluster::start(1, false) else { return };
+    let balancer = balance(&cluster, &[0, 1], "");
+    balancer.settle("db-1", &["db-2"]);
+    let writer = Session::open(balancer.rw);
+    asked(balancer.ro, "SELECT set_config('application_name', 'Patroni', false), pg_sleep(3)");
+    assert_eq!(writer.node().as_deref(), Some("db-1"));
 }
 
 #[test]

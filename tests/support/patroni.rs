@@ -21,6 +21,9 @@ use super::{
 /// The number of seconds for which the leader lock remains valid after its last renewal.
 pub const LOCK_SECONDS: u64 = 8;
 
+/// The default port of the REST API.
+pub const DEFAULT_PORT: u16 = 8008;
+
 /// A running cluster. All its processes are stopped on drop.
 pub struct Patroni {
     home: Home,
@@ -42,10 +45,21 @@ impl Patroni {
         Self::start_with(false)
     }
 
+    /// Like [`Self::start`], with the REST API on Patroni's default port.
+    #[track_caller]
+    pub fn start_on_default_port() -> Option<Self> {
+        Self::start_on(Some(DEFAULT_PORT), false)
+    }
+
     /// Like [`Self::start`]. If `is_special` is set, the REST API uses TLS with the CA in `ca.pem`, and `db-2` has the
     /// tag `noloadbalance`.
     #[track_caller]
     pub fn start_with(is_special: bool) -> Option<Self> {
+        Self::start_on(None, is_special)
+    }
+
+    #[track_caller]
+    fn start_on(rest: Option<u16>, is_special: bool) -> Option<Self> {
         let programs = programs::find(&["etcd", "patroni", "pg_controldata", "psql", "openssl"])?;
         let ports = free_ports(4);
         let mut cluster = Self {
@@ -55,7 +69,7 @@ impl Patroni {
             members: [None, None],
             etcd_port: ports[0],
             postgres: ports[1],
-            rest: ports[2],
+            rest: rest.unwrap_or(ports[2]),
             is_special,
         };
         if is_special {
@@ -98,17 +112,19 @@ impl Patroni {
         self.home.path(name)
     }
 
-    fn host(member: usize) -> String {
-        format!("127.0.0.{}", 11 + member)
+    /// A member's loopback address. It is derived from a reserved port, so no other test uses it.
+    pub fn host(&self, member: usize) -> String {
+        let [high, low] = self.postgres.to_be_bytes();
+        format!("127.{high}.{low}.{}", 11 + member)
     }
 
     /// `host:port` of a member's database.
     pub fn address(&self, member: usize) -> String {
-        format!("{}:{}", Self::host(member), self.postgres)
+        format!("{}:{}", self.host(member), self.postgres)
     }
 
     fn configuration(&self, member: usize) -> String {
-        let host = Self::host(member);
+        let host = self.host(member);
         let postgres = self.postgres;
         let rest = self.rest;
         let etcd = self.etcd_port;
@@ -156,7 +172,7 @@ impl Patroni {
 
     /// Sends a request to a member's REST API and returns the status, or `None` if there is no response.
     pub fn ask(&self, member: usize, method: &str, path: &str, body: &str) -> Option<u16> {
-        let mut stream = TcpStream::connect((Self::host(member).as_str(), self.rest)).ok()?;
+        let mut stream = TcpStream::connect((self.host(member).as_str(), self.rest)).ok()?;
         stream.set_read_timeout(Some(Duration::from_secs(30))).unwrap();
         let length = body.len();
         write!(stream, "{method} {path} HTTP/1.0\r\nContent-Length: {length}\r\n\r\n{body}").ok()?;
@@ -168,7 +184,7 @@ impl Patroni {
     /// Runs a query on a member as the administrator, and returns the result.
     #[track_caller]
     pub fn query(&self, member: usize, query: &str) -> String {
-        let to = format!("host={} port={} user=admin dbname=postgres", Self::host(member), self.postgres);
+        let to = format!("host={} port={} user=admin dbname=postgres", self.host(member), self.postgres);
         let mut psql = Command::new(&self.programs[3]);
         psql.env_clear().env("PGCONNECT_TIMEOUT", "5").stdin(Stdio::null());
         let output = psql.args(["-X", "-A", "-t", "-q", "-d", &to, "-c", query]).output().unwrap();
@@ -189,6 +205,11 @@ impl Patroni {
         let mut agent = self.members[member].take().unwrap();
         agent.kill().unwrap();
         agent.wait().unwrap();
+    }
+
+    /// Freezes a member's Patroni agent, which keeps its sockets open.
+    pub fn freeze_agent(&self, member: usize) {
+        kill_process(Pid::from_child(self.members[member].as_ref().unwrap()), Signal::STOP).unwrap();
     }
 
     pub fn log(&self, member: usize) -> String {

@@ -22,8 +22,8 @@ pub trait DatabaseProbe: Send + Sync + 'static {
     /// probes, so that a node can still be probed when it accepts no more connections.
     fn probe(&self, address: SocketAddr) -> ProbeFuture<'_>;
 
-    /// Queries the Patroni agent of the node at `address` for the leader lock. Returns `None` if Patroni is not
-    /// configured, or if this host has no free port or file descriptor for the query.
+    /// Queries the Patroni agent of the node at `address` for the leader lock. Returns `None` if its REST API is
+    /// neither configured nor found, or if this host has no free port or file descriptor for the query.
     fn leader_lock(&self, _address: SocketAddr) -> LockFuture<'_> {
         Box::pin(ready(None))
     }

@@ -8,6 +8,7 @@
 //! | Probe results | [`evidence`] |
 //! | Configuration | [`settings`] |
 //! | Choosing the primary | [`choice`] |
+//! | Detecting Patroni | `patroni` |
 //! | Closing write connections | `closing` |
 //! | Choosing the nodes that receive reads | [`reads`] |
 //! | Replication lag | [`lag`] |
@@ -24,6 +25,7 @@ pub mod event;
 pub mod evidence;
 pub mod lag;
 pub mod memory;
+mod patroni;
 pub mod prober;
 pub mod reads;
 pub mod report;
@@ -441,12 +443,7 @@ impl Behavior for DatabaseBalancer {
             }
             Event::Probed { node, listed, outcome, lock } => {
                 if self.listed.get(&node) == Some(&listed) {
-                    if let Some(evidence) = self.evidence.get_mut(&node) {
-                        match lock {
-                            Some(lock) => evidence.lock.update(lock),
-                            None => evidence.lock.is_outdated |= self.settings.leader_lock && outcome.is_ok(),
-                        }
-                    }
+                    self.record_patroni(&node, &outcome, lock);
                     let was_starting = !self.unheard.is_empty();
                     self.on_probe_result(now, &node, *outcome);
                     self.follow(now, &node);

@@ -97,3 +97,14 @@ pub const FIRST_DECISION_WAIT: Duration = Duration::from_secs(2);
 /// Maximum duration of a handover after which a balancer still trusts its predecessor's choice of primary. This equals
 /// the default probe interval. After a longer reload, write connections wait until every database node has been probed.
 pub const HANDOVER_TRUSTED_FOR: Duration = Duration::from_secs(1);
+
+/// How long Patroni's session may be idle before Patroni counts as hung. By default, Patroni runs a query every 10 s,
+/// and its lock expires no sooner than 20 s after the last query.
+pub const PATRONI_IDLE_MAX: Duration = Duration::from_secs(15);
+
+/// The default port of Patroni's REST API, where a probe looks if `monitor.patroni_port` is unset.
+pub const PATRONI_PORT_DEFAULT: u16 = 8008;
+
+/// How long a probe waits before it looks for Patroni's REST API again. A firewall that drops the attempt delays that
+/// probe's result by half of its timeout.
+pub const PATRONI_SEARCH_INTERVAL: Duration = Duration::from_mins(1);

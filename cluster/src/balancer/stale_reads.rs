@@ -1,4 +1,4 @@
-//! Decides when to close the read connections to a database node that keeps serving outdated rows.
+//! Decides when to close the read connections to a database node that keeps serving outdated rows (DB-20).
 
 use core::{mem, time::Duration};
 use std::collections::BTreeMap;
@@ -7,14 +7,23 @@ use postroad_core::time::MonotonicTime;
 
 use super::database::{DatabaseBalancer, reads::ReadExclusion};
 
-/// Tracks how long each node has been continuously stale.
+/// Tracks how long each node has been stale.
 #[derive(Debug, Default)]
 pub struct StaleReads {
-    since: BTreeMap<String, MonotonicTime>,
+    nodes: BTreeMap<String, Staleness>,
+}
+
+/// The record of a node that was stale at the last check.
+#[derive(Clone, Copy, Debug)]
+struct Staleness {
+    checked: MonotonicTime,
+    /// The time for which the node has been stale, without the time during which its own sessions delayed it.
+    counted: Duration,
 }
 
 impl StaleReads {
-    /// Checks every node. Returns the nodes that have been stale on every check for `grace`, each with the reason.
+    /// Checks every node. Returns the nodes whose read connections must be closed, each with the reason. These have been
+    /// stale for `grace`, and their clients can reconnect to another node.
     pub fn find_overdue(
         &mut self,
         now: MonotonicTime,
@@ -22,16 +31,33 @@ impl StaleReads {
         grace: Duration,
     ) -> Vec<(String, ReadExclusion)> {
         let facts = balancer.facts(now);
-        let earlier = mem::take(&mut self.since);
+        let earlier = mem::take(&mut self.nodes);
         let mut overdue = Vec::new();
         for node in balancer.listed.keys() {
             let Some(why) = facts.staleness(node, balancer.routing.write.as_ref().ok()) else { continue };
-            let since = earlier.get(node).copied().unwrap_or(now);
-            self.since.insert(node.clone(), since);
-            if now.duration_since(since) >= grace {
+            // The timer is paused and not reset, so that frequent short queries cannot keep a node's connections open.
+            let is_paused = facts.healthy(node).is_ok_and(|answer| answer.sessions.delays_replay);
+            let counted = match earlier.get(node) {
+                Some(before) if is_paused => before.counted,
+                Some(before) => before.counted.saturating_add(now.duration_since(before.checked)),
+                None => Duration::ZERO,
+            };
+            self.nodes.insert(node.clone(), Staleness { checked: now, counted });
+            if !is_paused && counted >= grace && has_other_server(now, balancer, node) {
                 overdue.push((node.clone(), why));
             }
         }
         overdue
     }
+}
+
+/// Whether a node other than `stale` would accept a new read connection.
+fn has_other_server(now: MonotonicTime, balancer: &DatabaseBalancer, stale: &str) -> bool {
+    let routing = &balancer.routing;
+    if routing.readers.iter().any(|reader| reader.target.node != stale) {
+        return true;
+    }
+    let Ok(primary) = &routing.write else { return false };
+    let Ok(answer) = balancer.facts(now).healthy(&primary.node) else { return false };
+    answer.connections_max.saturating_sub(answer.connections) > routing.connection_reserve
 }

@@ -11,7 +11,7 @@ use std::{
 
 use postroad_actors::balancer::probe;
 use postroad_cluster::balancer::database::evidence::{
-    Gaps, Position, ProbeAnswer, ProbeError, ProbeErrorKind, ProbeResult, Replica, Role,
+    Gaps, Position, ProbeAnswer, ProbeError, ProbeErrorKind, ProbeResult, Replica, Role, Sessions,
 };
 use postroad_transport::network::{Network, TcpListener};
 use rand::{RngExt, SeedableRng, rngs::StdRng};
@@ -120,6 +120,7 @@ impl Databases {
             version: "sim".to_owned(),
             gaps: Gaps::default(),
             galera: None,
+            sessions: Sessions::default(),
         }
     }
 

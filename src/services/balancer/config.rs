@@ -10,7 +10,7 @@ use std::{
 
 use postroad_cluster::balancer::{
     database::settings::{Engine, Language, Settings},
-    limits::NODES_MAX,
+    limits::{NODES_MAX, PATRONI_PORT_DEFAULT},
     proxy_header::TrustedSources,
 };
 use postroad_core::collect::Collect;
@@ -272,7 +272,7 @@ impl Reader<'_> {
             connection_reserve: self.number("routing", "connection_reserve"),
             close_rw_on_primary_change: self.flag("routing", "close_rw_on_primary_change").unwrap_or(true),
             cluster: self.text("monitor", "cluster"),
-            leader_lock: self.value("monitor", "patroni_port").is_some(),
+            leader_lock: self.number("monitor", "patroni_port") > 0,
         }
     }
 
@@ -296,7 +296,13 @@ impl Reader<'_> {
         let tls = self.tls("tls_patroni", "tls_ca_patroni")?;
         // Give Patroni half of the probe timeout, so that a hung agent does not make the entire probe time out.
         let timeout = Duration::from_millis(self.number("monitor", "timeout_ms") / 2);
-        Ok(self.parsed("monitor", "patroni_port").map(|port| Patroni { port, timeout, tls }))
+        Ok(match self.parsed("monitor", "patroni_port") {
+            None if self.engine() == Engine::Postgres => {
+                Some(Patroni { port: PATRONI_PORT_DEFAULT, is_configured: false, timeout, tls })
+            }
+            None | Some(0) => None,
+            Some(port) => Some(Patroni { port, is_configured: true, timeout, tls }),
+        })
     }
 
     fn columns(&self) -> Option<Columns> {

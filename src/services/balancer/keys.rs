@@ -246,12 +246,12 @@ const KEYS: &[Key] = &[
     key(
         "monitor",
         "patroni_port",
-        Kind::Number { min: 1, max: 65_535 },
+        Kind::Number { min: 0, max: 65_535 },
         None,
         "8008",
-        "The port of Patroni's REST API on each database node. If set, only the node that holds Patroni's leader lock \
-         receives writes, and only until its Patroni has missed unhealthy_after probes. If unset, Patroni is not \
-         queried.",
+        "The port of Patroni's REST API on each database node. Only the node that holds Patroni's leader lock receives \
+         writes, and only until its Patroni has missed unhealthy_after probes. If unset, the balancer detects Patroni \
+         and looks for the API on port 8008. 0 means that Patroni is ignored.",
         "a database whose Patroni has died still accepts writes while a new primary is elected, and those writes are \
          lost",
     ),
@@ -306,10 +306,11 @@ const KEYS: &[Key] = &[
         "routing",
         "close_ro_after_lag_seconds",
         number(&LAG_SECONDS),
-        Some("0"),
-        "30",
-        "How long a replica may exceed a lag limit before its open read connections are closed. 0 means never.",
-        "a connection pool would otherwise keep reading stale rows, but closing also aborts long queries",
+        Some("60"),
+        "300",
+        "How long a replica may be disconnected from the primary, or exceed a lag limit, before its open read \
+         connections are closed. Time during which it runs a dump does not count. 0 means never.",
+        "a connection pool would otherwise keep reading stale rows",
     ),
     key(
         "routing",

@@ -7,6 +7,7 @@
 //! | Their process list | `probe/processes.rs` |
 //! | Comparing a replica's transactions with the primary's | `probe/gtids.rs`, `probe/primary_log.rs` |
 //! | Patroni's leader lock | `probe/patroni.rs` |
+//! | Finding Patroni's REST API | `probe/patroni/search.rs` |
 //! | Probes defined in the configuration | `probe/custom.rs` |
 //! | Result rows and columns | `probe/row.rs` |
 //! | Probe settings | `probe/settings.rs` |
@@ -35,7 +36,7 @@ mod tls;
 
 use std::{
     net::SocketAddr,
-    sync::{Arc, Mutex, atomic::AtomicBool},
+    sync::{Arc, Mutex},
     time::Instant,
 };
 
@@ -52,6 +53,7 @@ use postroad_runtime::locks::lock;
 use self::{
     busy::{Attempt, Queued},
     password::PasswordReader,
+    patroni::search::PatroniApi,
     primary_log::PrimaryLog,
     refusal::{Login, Refusal},
     session::Session,
@@ -94,7 +96,7 @@ impl DatabaseProbes for SystemProbes {
             probes: self.clone(),
             idle: Mutex::new(None),
             refusal: Mutex::new(None),
-            has_patroni_tls: AtomicBool::new(false),
+            patroni: PatroniApi::default(),
         });
         Arc::new(QueueingProbe { probe, queued: Queued::default() })
     }
@@ -117,8 +119,7 @@ struct SystemProbe {
     /// The connection of the last probe, unless that probe failed or is still running.
     idle: Mutex<Option<IdleConnection>>,
     refusal: Mutex<Option<Refusal>>,
-    /// Whether Patroni's last response used TLS.
-    has_patroni_tls: AtomicBool,
+    patroni: PatroniApi,
 }
 
 /// An idle connection that is kept for the next probe.
@@ -163,7 +164,7 @@ impl DatabaseProbe for QueueingProbe {
         Box::pin(async move {
             let settings = self.probe.probes.settings();
             let patroni = settings.patroni.as_ref()?;
-            patroni::leader_lock(patroni, settings.source, address.ip(), &self.probe.has_patroni_tls).await
+            self.probe.patroni.leader_lock(&self.probe.node, patroni, settings.source, address.ip()).await
         })
     }
 }
@@ -247,7 +248,15 @@ async fn query(
     address: SocketAddr,
 ) -> ProbeResult {
     match (settings.engine, &settings.columns) {
-        (Engine::Postgres, _) => postgres::run_probe(session, address).await,
+        (Engine::Postgres, _) => {
+            let mut answer = postgres::run_probe(session, address).await?;
+            if settings.patroni.is_none() {
+                answer.sessions.patroni_idle_ms = None;
+            } else if answer.sessions.patroni_idle_ms.is_some() {
+                probe.patroni.note_session(postgres::start_time(&answer));
+            }
+            Ok(answer)
+        }
         (Engine::Mariadb | Engine::Mysql, _) => {
             mariadb::run_probe(session, settings, address, &probe.node, &probe.probes.primary_log).await
         }
@@ -302,7 +311,7 @@ mod tests {
             probes: SystemProbes::new(unusable.clone()),
             idle: Mutex::new(Some(IdleConnection { address, session, answered: PROBES_PER_CONNECTION, settings })),
             refusal: Mutex::new(None),
-            has_patroni_tls: AtomicBool::new(false),
+            patroni: PatroniApi::default(),
         };
         let failure = probe.run(login(Arc::new(unusable)), None).await.unwrap_err();
         assert_eq!(failure.cause, ProbeErrorKind::Connection, "{failure}");

@@ -319,7 +319,7 @@ impl<'a> ChoiceInput<'a> {
             let newest = holders.iter().map(|(_, answer)| answer.epoch).max();
             (holders, newest)
         } else {
-            (writable, self.nodes.keys().map(|node| self.epoch_max(node)).max())
+            (self.with_running_patroni(&writable)?, self.nodes.keys().map(|node| self.epoch_max(node)).max())
         };
         let epoch = epoch.unwrap_or_default();
         let mut newest: Vec<_> = writable.iter().copied().filter(|(_, answer)| answer.epoch >= epoch).collect();
@@ -335,6 +335,22 @@ impl<'a> ChoiceInput<'a> {
             [(node, answer)] => Ok(target(node, answer)),
             _ => galera_writer(&newest).ok_or_else(|| NoPrimary::Ambiguous { nodes: names(&newest) }),
         }
+    }
+
+    /// Returns the writable nodes, without those whose Patroni has stopped.
+    fn with_running_patroni(
+        &self,
+        writable: &[(&'a String, &'a ProbeAnswer)],
+    ) -> Result<Vec<(&'a String, &'a ProbeAnswer)>, NoPrimary> {
+        let mut running = Vec::new();
+        let mut stopped = Vec::new();
+        for (node, answer) in writable {
+            match self.check_detected_patroni(node) {
+                Ok(()) => running.push((*node, *answer)),
+                Err(why) => stopped.push(((*node).clone(), why)),
+            }
+        }
+        if running.is_empty() { Err(NoPrimary::NoLock { nodes: stopped }) } else { Ok(running) }
     }
 
     /// Returns the writable nodes that hold Patroni's leader lock.

@@ -90,6 +90,17 @@ pub struct ProbeAnswer {
     /// The node's Galera membership. All nodes of a Galera cluster report that they are primaries.
     #[serde(default, with = "Since::<2>")]
     pub galera: Option<Galera>,
+    #[serde(default, with = "Since::<6>")]
+    pub sessions: Sessions,
+}
+
+/// What a node's sessions reveal about the other programs that use it.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Sessions {
+    /// The time since Patroni's last query on the node, in milliseconds. `None` if Patroni has no session there.
+    pub patroni_idle_ms: Option<u64>,
+    /// Whether a dump is running on this replica, or its replication is waiting for a query to finish.
+    pub delays_replay: bool,
 }
 
 /// The information that is missing from a probe response.
@@ -350,6 +361,16 @@ impl LockEvidence {
     }
 }
 
+/// Whether a Patroni session has been seen on a node since its database server started.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub enum PatroniPresence {
+    /// No probe has read the node's sessions yet.
+    #[default]
+    Unknown,
+    Absent,
+    Seen,
+}
+
 /// Everything that the balancer knows about one node.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Evidence {
@@ -359,7 +380,7 @@ pub struct Evidence {
     pub failures: u64,
     /// The last failure, until a probe succeeds.
     pub failure: Option<ProbeError>,
-    /// The state of the leader lock, if Patroni is queried.
+    /// The state of the leader lock, if Patroni manages the database.
     pub lock: LockEvidence,
     /// The highest epoch that this balancer has seen on the node.
     pub epoch_max: u64,
@@ -373,4 +394,7 @@ pub struct Evidence {
     /// The number of probes that the node has kept waiting since its last response.
     #[serde(default, with = "Since::<3>")]
     pub waits: u64,
+    /// Whether Patroni manages the node. It is tracked only if `monitor.patroni_port` is unset.
+    #[serde(default, with = "Since::<6>")]
+    pub patroni: PatroniPresence,
 }

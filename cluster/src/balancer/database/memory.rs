@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use postroad_core::codec::Message;
 use serde::{Deserialize, Serialize};
 
-use super::evidence::{Evidence, Gaps, ProbeAnswer, Role};
+use super::evidence::{Evidence, Gaps, ProbeAnswer, Role, Sessions};
 
 /// The persisted state of the listed nodes.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -74,6 +74,7 @@ impl NodeMemory {
             version: String::new(),
             gaps: Gaps::default(),
             galera: None,
+            sessions: Sessions::default(),
         };
         Evidence { remembered: Some(answer), epoch_max: self.epoch_max, ..Evidence::default() }
     }

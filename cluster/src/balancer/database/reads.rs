@@ -160,30 +160,36 @@ impl<'a> ChoiceInput<'a> {
         if self.nodes.get(node).is_some_and(|evidence| evidence.lock.no_load_balance) {
             return Err(ReadExclusion::NoLoadBalance);
         }
-        // Streaming cannot be checked without a responding primary, so reads continue.
+        self.check_streaming(node, answer, primary)?;
+        self.check_lag(node, answer, primary)
+    }
+
+    /// Streaming cannot be checked without a responding primary, so the check then passes.
+    fn check_streaming(&self, node: &str, answer: &ProbeAnswer, primary: Option<&Target>) -> Result<(), ReadExclusion> {
         if let Some(primary) = primary.filter(|primary| !self.is_assumed(&primary.node))
             && let Some((_, leads)) = self.nodes.get(&primary.node).and_then(|evidence| evidence.answer.as_ref())
             && !self.streams(node, answer, leads)
         {
             return Err(ReadExclusion::NotStreaming { primary: primary.node.clone() });
         }
-        self.check_lag(node, answer, primary)
+        Ok(())
     }
 
-    /// Returns the reason why a responding node may serve outdated rows. A node that is merely full or has just lost
-    /// its stream is not stale.
+    /// Returns the evidence that a responding node serves outdated rows: it has stopped replicating, or its measured
+    /// lag exceeds a limit. Unknown lag is no evidence.
     pub(crate) fn staleness(&self, node: &str, primary: Option<&Target>) -> Option<ReadExclusion> {
         let answer = self.healthy(node).ok()?;
-        let is_other_chosen = primary.is_some_and(|primary| primary.node != node);
+        if answer.role == Role::Secondary && answer.galera.is_none() {
+            return match self.check_lag(node, answer, primary) {
+                Err(behind @ ReadExclusion::Behind { .. }) => Some(behind),
+                _ => self.check_streaming(node, answer, primary).err(),
+            };
+        }
+        primary.filter(|primary| primary.node != node)?;
         match self.check_reads(node, primary).err()? {
-            why @ (ReadExclusion::NotChosen | ReadExclusion::Outside | ReadExclusion::Unsynced { .. })
-                if is_other_chosen =>
-            {
-                Some(why)
-            }
-            _ if answer.role == Role::Secondary && answer.galera.is_none() => {
-                self.check_lag(node, answer, primary).err()
-            }
+            // A Galera node in these states still replicates, and backups put it there.
+            ReadExclusion::Unsynced { state } if matches!(state.as_str(), "Donor/Desynced" | "Joined") => None,
+            why @ (ReadExclusion::NotChosen | ReadExclusion::Outside | ReadExclusion::Unsynced { .. }) => Some(why),
             _ => None,
         }
     }

@@ -106,7 +106,7 @@ pub struct Settings {
     pub close_rw_on_primary_change: bool,
     /// The database cluster's identity, if the operator has set it.
     pub cluster: Option<String>,
-    /// Whether only the node with Patroni's leader lock takes writes.
+    /// Whether `monitor.patroni_port` is set, so that Patroni's leader lock alone selects the primary.
     pub leader_lock: bool,
 }
 

@@ -1,6 +1,8 @@
 //! Table tests that map probe evidence to routing decisions, and property tests that the order of events does not
 //! affect a decision.
 
+mod patroni;
+mod stale_reads;
 mod succession;
 
 use core::time::Duration;
@@ -8,7 +10,7 @@ use core::time::Duration;
 use proptest::prelude::*;
 
 use super::{
-    evidence::{Galera, Gaps, LeaderLock, Position, Replica},
+    evidence::{Galera, Gaps, LeaderLock, Position, Replica, Sessions},
     prober::Prober,
     reads::ReadExclusion,
     *,
@@ -40,6 +42,7 @@ fn answer(node: &str, role: Role, epoch: u64) -> ProbeAnswer {
         version: "15".into(),
         gaps: Gaps::default(),
         galera: None,
+        sessions: Sessions::default(),
     }
 }
 

@@ -150,6 +150,7 @@ impl From<ProbeAnswer> for evidence::ProbeAnswer {
             refused: None,
             gaps: evidence::Gaps::default(),
             galera: None,
+            sessions: evidence::Sessions::default(),
         }
     }
 }

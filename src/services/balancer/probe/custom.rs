@@ -3,7 +3,7 @@
 use std::net::SocketAddr;
 
 use postroad_cluster::balancer::{
-    database::evidence::{Gaps, Position, ProbeAnswer, ProbeError, ProbeErrorKind, Replica, Role},
+    database::evidence::{Gaps, Position, ProbeAnswer, ProbeError, ProbeErrorKind, Replica, Role, Sessions},
     limits::REPLICAS_MAX,
 };
 
@@ -71,6 +71,7 @@ impl Columns {
             refused: None,
             version: "custom".to_owned(),
             gaps: Gaps::default(),
+            sessions: Sessions::default(),
             galera: None,
         })
     }

@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 
 use postroad_cluster::balancer::{
     database::{
-        evidence::{Galera, Gaps, Position, ProbeAnswer, ProbeError, ProbeErrorKind, Replica, Role},
+        evidence::{Galera, Gaps, Position, ProbeAnswer, ProbeError, ProbeErrorKind, Replica, Role, Sessions},
         settings::Engine,
     },
     limits::REPLICAS_MAX,
@@ -187,6 +187,7 @@ pub(super) async fn run_probe(
         version: version.to_owned(),
         gaps,
         galera,
+        sessions: Sessions { patroni_idle_ms: None, delays_replay: yes(&row, "delaying").unwrap_or(false) },
     })
 }
 

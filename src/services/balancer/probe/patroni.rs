@@ -1,5 +1,7 @@
 //! Queries a node's Patroni REST API to learn whether the node holds the leader lock and whether it may receive reads.
 
+pub(super) mod search;
+
 use std::{
     error::Error,
     io, iter,
@@ -11,6 +13,7 @@ use postroad_cluster::balancer::database::evidence::LeaderLock;
 use postroad_host::system::web::{self, StatusCode};
 use rustix::io::Errno;
 use serde_json::Value;
+use time::{OffsetDateTime, format_description::well_known::Rfc3339};
 use tokio::time::timeout;
 
 use super::{
@@ -28,14 +31,22 @@ enum QueryError {
     Agent(String),
 }
 
+/// The result of a query.
+#[derive(Debug, PartialEq)]
+pub(super) struct AgentState {
+    pub(super) lock: LeaderLock,
+    /// When the agent's database server started, in seconds since 1970.
+    server_start: Option<f64>,
+}
+
 /// Queries the agent on `host`. `has_tls` remembers whether the last response used TLS, and that mode is tried first.
 /// Returns `None` if this host cannot open a connection.
-pub(super) async fn leader_lock(
+pub(super) async fn query(
     patroni: &Patroni,
     source: Option<IpAddr>,
     host: IpAddr,
     has_tls: &AtomicBool,
-) -> Option<LeaderLock> {
+) -> Option<AgentState> {
     let attempt = |encrypted| run_probe(patroni, source, SocketAddr::new(host, patroni.port), encrypted);
     let request = async {
         if patroni.tls != Tls::Preferred {
@@ -47,9 +58,9 @@ pub(super) async fn leader_lock(
             result => return result,
         };
         match attempt(!first).await {
-            Ok(lock) => {
+            Ok(state) => {
                 has_tls.store(!first, Ordering::Relaxed);
-                Ok(lock)
+                Ok(state)
             }
             Err(QueryError::Agent(other)) if other != reason => {
                 let mode = if first { "without" } else { "with" };
@@ -58,12 +69,13 @@ pub(super) async fn leader_lock(
             Err(_) => Err(QueryError::Agent(reason)),
         }
     };
-    match timeout(patroni.timeout, request).await {
-        Ok(Ok(lock)) => Some(lock),
-        Ok(Err(QueryError::Local)) => None,
-        Ok(Err(QueryError::Agent(why))) => Some(LeaderLock::Unknown { why }),
-        Err(_) => Some(LeaderLock::Unknown { why: format!("no response within {} ms", patroni.timeout.as_millis()) }),
-    }
+    let why = match timeout(patroni.timeout, request).await {
+        Ok(Ok(state)) => return Some(state),
+        Ok(Err(QueryError::Local)) => return None,
+        Ok(Err(QueryError::Agent(why))) => why,
+        Err(_) => format!("no response within {} ms", patroni.timeout.as_millis()),
+    };
+    Some(AgentState { lock: LeaderLock::Unknown { why }, server_start: None })
 }
 
 fn is_local_failure(error: &(dyn Error + 'static)) -> bool {
@@ -79,7 +91,7 @@ async fn run_probe(
     source: Option<IpAddr>,
     address: SocketAddr,
     encrypted: bool,
-) -> Result<LeaderLock, QueryError> {
+) -> Result<AgentState, QueryError> {
     let client = web::client(tls::client_config(&patroni.tls), patroni.timeout).no_proxy().local_address(source);
     let url = format!("{}://{address}/primary", if encrypted { "https" } else { "http" });
     let sending = async { client.build()?.get(url).send().await };
@@ -95,18 +107,26 @@ async fn run_probe(
     {
         body.extend_from_slice(&chunk);
     }
-    match response.status() {
-        StatusCode::OK => Ok(LeaderLock::Held),
-        StatusCode::SERVICE_UNAVAILABLE if has_no_load_balance(&body) => Ok(LeaderLock::NoLoadBalance),
-        StatusCode::SERVICE_UNAVAILABLE => Ok(LeaderLock::NotHeld),
-        other => Err(QueryError::Agent(format!("HTTP {other} on port {}", patroni.port))),
-    }
+    let state: Value = serde_json::from_slice(&body).unwrap_or_default();
+    let lock = match response.status() {
+        StatusCode::OK => LeaderLock::Held,
+        StatusCode::SERVICE_UNAVAILABLE if has_no_load_balance(&state) => LeaderLock::NoLoadBalance,
+        StatusCode::SERVICE_UNAVAILABLE => LeaderLock::NotHeld,
+        other => return Err(QueryError::Agent(format!("HTTP {other} on port {}", patroni.port))),
+    };
+    Ok(AgentState { lock, server_start: server_start(&state) })
+}
+
+/// Parses a start time such as `2027-01-10 08:55:39.123456+01:00`.
+fn server_start(state: &Value) -> Option<f64> {
+    let text = state["postmaster_start_time"].as_str()?.replacen(' ', "T", 1);
+    let time = OffsetDateTime::parse(&text, &Rfc3339).ok()?;
+    Some((time - OffsetDateTime::UNIX_EPOCH).as_seconds_f64())
 }
 
 /// Returns whether Patroni's `noloadbalance` tag is set. The tag may be a boolean, string or number, depending on how
 /// it is written in Patroni's configuration.
-fn has_no_load_balance(body: &[u8]) -> bool {
-    let state: Value = serde_json::from_slice(body).unwrap_or_default();
+fn has_no_load_balance(state: &Value) -> bool {
     let tag = state["tags"]["noloadbalance"].to_string().to_lowercase();
     matches!(tag.trim_matches('"'), "true" | "on" | "yes" | "1")
 }
@@ -126,12 +146,12 @@ mod tests {
         socket.bind(([127, 0, 0, 1], 0).into()).unwrap();
         let address = socket.local_addr().unwrap();
         for tls in [Tls::Disabled, Tls::Preferred] {
-            let patroni = Patroni { port: address.port(), timeout: Duration::from_mins(1), tls };
+            let patroni = Patroni { port: address.port(), is_configured: true, timeout: Duration::from_mins(1), tls };
             let has_tls = AtomicBool::new(false);
-            let refused = leader_lock(&patroni, None, address.ip(), &has_tls).await;
+            let refused = query(&patroni, None, address.ip(), &has_tls).await.map(|state| state.lock);
             assert!(matches!(refused, Some(LeaderLock::Unknown { .. })), "{refused:?}");
             // Binding a foreign address fails with the same error as connecting without a free port.
-            assert_eq!(leader_lock(&patroni, Some([203, 0, 113, 9].into()), address.ip(), &has_tls).await, None);
+            assert_eq!(query(&patroni, Some([203, 0, 113, 9].into()), address.ip(), &has_tls).await, None);
         }
     }
 }

@@ -3,12 +3,12 @@
 use std::net::SocketAddr;
 
 use postroad_cluster::balancer::{
-    database::evidence::{Gaps, Position, ProbeAnswer, ProbeError, ProbeErrorKind, Replica, Role},
+    database::evidence::{Gaps, Position, ProbeAnswer, ProbeError, ProbeErrorKind, Replica, Role, Sessions},
     limits::REPLICAS_MAX,
 };
 
 use super::{
-    row::{number, only, text, yes},
+    row::{number, only, optional_number, text, yes},
     session::Session,
 };
 
@@ -19,6 +19,10 @@ use super::{
 /// - A server that no replica can follow counts as standalone.
 /// - The start time and port identify the server, because no two servers of a cluster start in the same microsecond on
 ///   the same port.
+/// - Patroni logs in as a superuser, which has the privileges of the bootstrap role (OID 10). Otherwise any application
+///   could stop all writes by choosing Patroni's name for a session.
+/// - Replay is delayed if the startup process waits for a recovery conflict. Backup scripts may also pause replay for a
+///   dump.
 const QUERY: &str = "\
 SELECT extract(epoch FROM pg_postmaster_start_time()) || ' ' || current_setting('port') AS server,
        (SELECT system_identifier FROM pg_control_system()) AS cluster,
@@ -41,6 +45,13 @@ SELECT extract(epoch FROM pg_postmaster_start_time()) || ' ' || current_setting(
        (SELECT json_agg(json_build_array(application_name, host(client_addr)))
           FROM pg_stat_replication WHERE state = 'streaming') AS replicas,
        (SELECT conninfo FROM pg_stat_wal_receiver WHERE status = 'streaming') AS receiver,
+       (SELECT min(greatest(0, extract(epoch FROM now() - state_change) * 1000))::bigint FROM pg_stat_activity
+         WHERE application_name IN ('Patroni', 'Patroni heartbeat')
+           AND pg_has_role(usesysid, 10::oid, 'USAGE')) AS patroni_idle_ms,
+       EXISTS (SELECT FROM pg_stat_activity
+                WHERE application_name = 'pg_dump'
+                   OR backend_type = 'startup' AND (wait_event_type IN ('Lock', 'BufferPin', 'Buffer')
+                                                    OR wait_event LIKE 'RecoveryConflict%')) AS delays_replay,
        pg_has_role('pg_read_all_stats', 'USAGE') AS sees_all,
        current_setting('cluster_name') AS cluster_name,
        current_setting('server_version') AS version";
@@ -91,13 +102,7 @@ pub(super) async fn run_probe(session: &mut Session, address: SocketAddr) -> Res
         connections_max: number(&row, "connections_max")?,
         active: number(&row, "active")?,
         // A standby that has replayed nothing yet returns null.
-        position: row
-            .get("position")
-            .cloned()
-            .flatten()
-            .map(|_| number(&row, "position"))
-            .transpose()?
-            .map(Position::bytes),
+        position: optional_number(&row, "position")?.map(Position::bytes),
         replicas,
         streams_as: match row.get("receiver") {
             Some(Some(connection)) => Some(receiver_name(connection, text(&row, "cluster_name")?)),
@@ -107,7 +112,16 @@ pub(super) async fn run_probe(session: &mut Session, address: SocketAddr) -> Res
         version: text(&row, "version")?.to_owned(),
         gaps: Gaps { streams: is_unprivileged, ..Gaps::default() },
         galera: None,
+        sessions: Sessions {
+            patroni_idle_ms: optional_number(&row, "patroni_idle_ms")?,
+            delays_replay: standby && yes(&row, "delays_replay")?,
+        },
     })
+}
+
+/// Returns when the server that sent `answer` started, in seconds since 1970.
+pub(super) fn start_time(answer: &ProbeAnswer) -> Option<f64> {
+    answer.server.as_deref()?.split(' ').next()?.parse().ok()
 }
 
 fn replicas(list: &str) -> Result<Vec<Replica>, ProbeError> {

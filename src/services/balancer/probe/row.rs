@@ -42,6 +42,11 @@ pub(super) fn number(row: &Row, column: &str) -> Result<u64, ProbeError> {
     text.trim().parse().map_err(no_number)
 }
 
+/// Parses a column that may be null as a number.
+pub(super) fn optional_number(row: &Row, column: &str) -> Result<Option<u64>, ProbeError> {
+    text(row, column).ok().map(|_| number(row, column)).transpose()
+}
+
 /// Parses a column as a boolean, in the notation of either protocol.
 pub(super) fn yes(row: &Row, column: &str) -> Result<bool, ProbeError> {
     let word = text(row, column)?.trim().to_lowercase();

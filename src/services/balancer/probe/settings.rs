@@ -39,6 +39,8 @@ pub enum Password {
 pub struct Patroni {
     /// The port of its REST API, at each node's own address.
     pub port: u16,
+    /// Whether the operator set the port. Otherwise Patroni may not manage the database, or may use another port.
+    pub is_configured: bool,
     /// The request timeout.
     pub timeout: Duration,
     pub tls: Tls,
@@ -65,7 +67,7 @@ pub struct ProbeSettings {
     pub circular_replication: bool,
     /// The query of a custom engine.
     pub columns: Option<Columns>,
-    /// The Patroni settings, if Patroni's leader lock decides which node receives writes.
+    /// The Patroni settings, unless Patroni is ignored.
     pub patroni: Option<Patroni>,
     /// The overall timeout of a probe.
     pub timeout: Duration,
