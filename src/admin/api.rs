@@ -38,6 +38,7 @@ mod hosts;
 mod jobs;
 mod leave;
 mod links;
+mod listeners;
 mod lookup;
 mod media;
 mod names;

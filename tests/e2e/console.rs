@@ -175,13 +175,13 @@ fn scripts(fleet: &DemoFleet, console: &str) {
 
 /// A problem that only one node can detect appears as an alert on the pages of other nodes.
 fn alerts_of_others(fleet: &DemoFleet, console: &str) {
-    let taken = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
-    let from = format!("web={}", taken.local_addr().unwrap());
-    let output = fleet.run("control-2", &["link", "add", "blocked", "--from", &from, "--to", "db=127.0.0.1:9"]);
+    // A floating address is accepted although neither host has it yet.
+    let line = "link add blocked --from web=192.0.2.1:5432 --from ams=192.0.2.1:5432 --to db=127.0.0.1:9";
+    let output = fleet.run("control-2", &line.split(' ').collect::<Vec<_>>());
     assert!(output["error"].is_null(), "{output}");
     let alert = |page: &Value| {
         let all = page["data"]["problems"].as_array().unwrap().clone();
-        all.into_iter().find(|problem| problem["code"] == "LINK_LISTEN_FAILED")
+        all.into_iter().find(|problem| problem["subject"] == "link blocked on web")
     };
     let mut page = Value::Null;
     eventually("the alert from web is shown", || {
@@ -189,7 +189,7 @@ fn alerts_of_others(fleet: &DemoFleet, console: &str) {
         alert(&page).is_some()
     });
     let problem = alert(&page).unwrap();
-    assert_eq!(problem["subject"], "link blocked on web", "{problem}");
+    assert_eq!(problem["code"], "LINK_LISTEN_FAILED", "{problem}");
     assert_eq!(page["data"]["severity"], "degraded", "{}", page["data"]["sentence"]);
     let removed = fleet.run("control-2", &["link", "remove", "blocked"]);
     assert!(removed["error"].is_null(), "{removed}");

@@ -1,9 +1,13 @@
 //! Changes a link while it is in use, and checks that the link commands and `status` report what is not working.
 
-use std::net::{SocketAddr, TcpListener, TcpStream};
+use std::{
+    fs,
+    net::{SocketAddr, TcpListener, TcpStream},
+};
 
 use postroad_test_support::{
     advised,
+    balancer::RolePorts,
     echo::{self, open},
     hosts::Hosts,
     ports::free_address,
@@ -137,7 +141,10 @@ fn link_is_updated_in_place_and_failing_target_is_reported_everywhere() {
 
     let taken = TcpListener::bind(free_address()).unwrap();
     let address = taken.local_addr().unwrap();
+    // A node that is down cannot check the address.
+    hosts.signal(2, Signal::KILL);
     hosts.cli(AMS, &format!("link set other --from web-2={address}")).done();
+    hosts.start(2);
     for host in 0..NAMES.len() {
         hosts.until(host, "status", |status| listen_problems(status) == ["link other on web-2"]);
     }
@@ -162,6 +169,51 @@ fn link_is_updated_in_place_and_failing_target_is_reported_everywhere() {
 }
 
 #[test]
+fn change_that_a_node_cannot_listen_for_fails_and_changes_nothing() {
+    let mut hosts = Hosts::new(3);
+    let ports = RolePorts::free();
+    fs::write(hosts.path("orders.toml"), ports.file("")).unwrap();
+    hosts.configure(WEB, "[balancers]\norders = \"orders.toml\"\n");
+    hosts.init_cluster();
+    hosts.join_as(WEB, NAMES[WEB], "node");
+    hosts.join_as(2, NAMES[2], "node");
+    hosts.until(AMS, "node show web-1", |node| node["alive"] == true);
+    let target = echo::serve(TcpListener::bind("127.0.0.1:0").unwrap());
+    let listen = free_address();
+    hosts.cli(AMS, &format!("link add db --from web-1={listen} --to ams-1={target}")).done();
+    let connection = open(listen);
+    let configured = || ["link list", "balancer list"].map(|line| hosts.cli(AMS, line).done());
+    let before = configured();
+
+    let taken = TcpListener::bind(ports.ro).unwrap();
+    let busy = ports.ro;
+    let port = busy.port();
+    let balancer = format!("balancer add orders --to n1={target} --on web-1");
+    for (line, cause) in [
+        (format!("link add new --from web-1={busy} --to ams-1={target}"), format!("web-1 cannot listen on {busy}")),
+        (format!("link add new --from ams-1=localhost:{port} --to web-1={target}"), "ams-1 cannot listen".to_owned()),
+        (format!("link add new --from web-1=192.0.2.1:{port} --to ams-1={target}"), "Cannot assign".to_owned()),
+        (format!("link set db --from web-1={busy} --to ams-1={}", free_address()), "already in use".to_owned()),
+        (balancer.clone(), format!("web-1 cannot listen on {busy}")),
+    ] {
+        let error = hosts.cli(AMS, &line).failed(3, "LISTEN_FAILED");
+        assert!(error.contains(&cause), "{line}: {error}");
+    }
+    assert_eq!(configured(), before);
+    assert!(echo::works(&connection));
+    hosts.cli(AMS, &format!("link add new --from web-1={listen} --to ams-1={target}")).failed(3, "LISTEN_TAKEN");
+
+    // A link's own port does not count as taken, and neither does the port of a link that was just removed.
+    hosts.cli(AMS, &format!("link set db --from web-1=localhost:{}", listen.port())).done();
+    hosts.cli(AMS, "link remove db").done();
+    hosts.cli(AMS, &format!("link add db --from web-1={listen} --to ams-1={target}")).done();
+    // Only one host at a time has a floating address.
+    hosts.cli(AMS, &format!("link set db --from web-1=192.0.2.1:{port} --from web-2=192.0.2.1:{port}")).done();
+    drop(taken);
+    hosts.cli(AMS, &balancer).done();
+}
+
+#[test]
 fn hint_for_a_disallowed_target_points_to_the_allow_list() {
     let mut hosts = Hosts::new(2);
     hosts.configure(WEB, "[link]\nallowed_targets = \"none\"\n");
@@ -180,13 +232,18 @@ fn hint_for_a_disallowed_target_points_to_the_allow_list() {
 
 #[test]
 fn workload_that_cannot_listen_is_not_called_a_link() {
-    let hosts = workloads::cluster("#!/bin/sh\nexec sleep 600\n");
+    let mut hosts = workloads::cluster("#!/bin/sh\nexec sleep 600\n");
     let taken = TcpListener::bind(free_address()).unwrap();
     let address = taken.local_addr().unwrap();
     let program = hosts.path("api");
     let port = free_address().port();
     let add = format!("workload add api --run {} --port {port} --on ams-1 --from ams-1={address}", program.display());
+    hosts.cli(AMS, &add).failed(3, "LISTEN_FAILED");
+    drop(taken);
     hosts.cli(AMS, &format!("{add} --detach")).done();
+    hosts.signal(AMS, Signal::TERM);
+    let _taken = TcpListener::bind(address).unwrap();
+    hosts.start(AMS);
     let message = until_problem(&hosts, AMS, "LINK_LISTEN_FAILED", "message");
     assert!(message.starts_with("workload api cannot listen"), "{message}");
 }

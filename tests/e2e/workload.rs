@@ -396,7 +396,10 @@ fn status_shows_a_local_problem_of_another_node() {
     let program = hosts.path("api").display().to_string();
     let add = format!("workload add api --run {program} --on ams-1 --port {} --health-command /bin/true", free_port());
     hosts.cli(0, &add).done();
-    hosts.cli(0, &format!("workload set api --from fra-1={address}"));
+    // A node that is down cannot check the address.
+    hosts.signal(1, Signal::KILL);
+    hosts.cli(0, &format!("workload set api --from fra-1={address} --detach")).done();
+    hosts.start(1);
     let subjects = |status: &Value| -> Vec<Value> {
         let problems = status["problems"].as_array().unwrap().iter();
         let failures = problems.filter(|problem| problem["code"] == "LINK_LISTEN_FAILED");

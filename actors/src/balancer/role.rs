@@ -7,6 +7,7 @@
 use std::{
     collections::BTreeMap,
     fmt, io,
+    net::SocketAddr,
     sync::{
         Arc, Mutex,
         atomic::{AtomicU64, Ordering},
@@ -72,6 +73,13 @@ impl Balancers {
     /// A running balancer.
     pub fn get(&self, name: &Name) -> Option<Arc<BalancerHandle>> {
         lock(&self.running).get(name).map(|running| Arc::clone(&running.handle))
+    }
+
+    /// The addresses that a balancer would open if it were assigned to this node. There are none if it is already
+    /// running or is not configured here.
+    pub fn unopened_ports(&self, name: &Name) -> Vec<SocketAddr> {
+        let config = self.configs.get(name).filter(|_| self.get(name).is_none());
+        config.map_or_default(|config| [config.rw].into_iter().chain(config.ro).collect())
     }
 
     /// Starts the `assigned` balancers that are configured here, and stops all others. A changed list of database nodes

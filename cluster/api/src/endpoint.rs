@@ -31,9 +31,9 @@ use crate::{
         ArchiveHolders, Audit, Balancer, BalancerAdd, BalancerDetails, BalancerList, BalancerSet, BalancerSetResult,
         CertificateEnable, CertificatePage, CertificateRenew, CommandStart, EnginePage, Held, Job, JobCall, JobRequest,
         LevelRaised, Link, LinkAdd, LinkList, LinkRetarget, LinkRetargetResult, LinkSet, LinkSetResult, LinkTest,
-        LoadRequest, MeasuredLoad, MediaChange, MediaPublish, MediaVersion, Node, NodeList, Promote, Rebalance,
-        RebalanceResult, RelayDetails, RelayDrainResult, RelayRenewed, ReloadRequest, RoleChange, RouteList,
-        SecretChange, SecretList, SecretSet, ServedRoute, Server, ServerAdd, ServerList, ServerSet, Setting,
+        ListenError, LoadRequest, MeasuredLoad, MediaChange, MediaPublish, MediaVersion, NewListeners, Node, NodeList,
+        Promote, Rebalance, RebalanceResult, RelayDetails, RelayDrainResult, RelayRenewed, ReloadRequest, RoleChange,
+        RouteList, SecretChange, SecretList, SecretSet, ServedRoute, Server, ServerAdd, ServerList, ServerSet, Setting,
         SettingChange, SettingList, SettingSet, SteppedDown, TimeReset, Token, TokenCreate, TokenList, UpdateConfirmed,
         UpdateRetry, UpdateStart, UploadPart, Workload, WorkloadAdd, WorkloadDataOrder, WorkloadDefinition,
         WorkloadHistory, WorkloadOrder, WorkloadOutput, WorkloadPage, WorkloadRollback, WorkloadSet,
@@ -157,6 +157,9 @@ endpoints! {
     LINK_REMOVE: Named, DELETE "links/{name}", () => Link;
     LINK_RETARGET: Named, POST "links/{name}/target", LinkRetarget => LinkRetargetResult;
     LINK_TEST: Named, POST "links/{name}/test", LinkTest => Value;
+
+    // Listeners that a change would open
+    LISTENERS_CHECK: Fixed, POST "listeners/check", NewListeners => Option<ListenError>;
 
     // Media
     MEDIA_PAGE: Fixed, GET "console/media", () => AgentStatus;

@@ -9,6 +9,7 @@ pub use self::{
         Consumer, Link, LinkAdd, LinkList, LinkRetarget, LinkRetargetResult, LinkSet, LinkSetResult, LinkTest, Target,
     },
     link_test::{Latency, RelayLoss, Throughput},
+    listeners::{ListenError, NewListeners},
     load::{LoadRequest, MeasuredLoad},
     media::{MediaChange, MediaContent, MediaPublish, MediaVersion},
     node::{LevelRaised, Node, NodeList, Promote, ReloadRequest, RoleChange, SteppedDown, TimeReset},
@@ -42,6 +43,7 @@ pub mod hosts;
 mod job;
 mod link;
 mod link_test;
+mod listeners;
 mod load;
 mod media;
 mod node;

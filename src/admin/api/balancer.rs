@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use postroad_actors::balancer::role::BalancerRoleStatus;
-use postroad_api::endpoint;
+use postroad_api::{endpoint, types::NewListeners};
 use postroad_cluster::{
     balancer::view::{BalancerRecord, BalancerSpec},
     command::Action,
@@ -126,7 +126,8 @@ impl ApiState {
         let (state, _) = self.state().await?;
         let name: Name = wanted.name.parse().map_err(|error| Failure::usage(format!("{error}")))?;
         let spec = BalancerSpec { databases: wanted.to, on: nodes(&state, &wanted.on)? };
-        self.propose(Action::BalancerAdd { name: name.clone(), spec }).await?;
+        let on = spec.on.clone();
+        self.propose_balancer(&state, Action::BalancerAdd { name: name.clone(), spec }, &name, &on).await?;
         let (state, warnings) = self.state().await?;
         let (name, record) = balancer_of(&state, name.as_str())?;
         Ok(endpoint::BALANCER_ADD.answer(&row(&state, name, record, &Reports::new())).warn(warnings))
@@ -155,12 +156,28 @@ impl ApiState {
         }
         spec.on.extend(nodes(&state, &wanted.on)?);
         let changed: Version = record.changed;
-        self.propose(Action::BalancerSet { name: name.clone(), spec, changed }).await?;
+        let on = spec.on.clone();
+        self.propose_balancer(&state, Action::BalancerSet { name: name.clone(), spec, changed }, name, &on).await?;
         let (after, warnings) = self.state().await?;
         let (name, record) = balancer_of(&after, name.as_str())?;
         let balancer = row(&after, name, record, &Reports::new());
         let changed = record.changed != changed;
         Ok(endpoint::BALANCER_SET.answer(&types::BalancerSetResult { balancer, before, changed }).warn(warnings))
+    }
+
+    /// Proposes a change after which the balancer runs on the nodes `on`, unless a new node cannot open its ports.
+    async fn propose_balancer(
+        &self,
+        state: &ClusterState,
+        action: Action,
+        name: &Name,
+        on: &BTreeSet<NodeId>,
+    ) -> Result<(), Failure> {
+        let is_new = |node: &&NodeId| state.balancers.get(name).is_none_or(|record| !record.spec.on.contains(node));
+        let listeners = on.iter().filter(is_new).map(|node| (*node, NewListeners::Balancer(name.clone()))).collect();
+        // Several balancers may share a floating IP address.
+        self.check_listeners(state, &action, listeners, |_| on.len() > 1).await?;
+        self.propose(action).await.map(drop)
     }
 
     async fn balancer_remove(&self, call: &ApiRequest) -> ApiResult {

@@ -25,6 +25,7 @@ use serde_json::json;
 
 use super::{
     ApiResult, ApiState,
+    listeners::{is_shared, new_addresses},
     lookup::link_of,
     node_of,
     request::{ApiRequest, OpenTo, Route, data, serve},
@@ -155,7 +156,11 @@ impl ApiState {
         };
         warnings.extend(check_loop(&link.consumers, &link.target_address, |node| advertised_ip(&state, node))?);
         warnings.extend(self.nodes_behind(&state, &[&link]).await);
-        match self.propose(Action::LinkAdd { name: name.clone(), link }).await? {
+        let consumers = link.consumers.clone();
+        let action = Action::LinkAdd { name: name.clone(), link };
+        let listeners = new_addresses(&BTreeMap::new(), &consumers);
+        self.check_listeners(&state, &action, listeners, |address| is_shared(&consumers, address)).await?;
+        match self.propose(action).await? {
             Outcome::LinkAdded { link, generation } => {
                 let response = json!({ "id": link, "name": name, "generation": generation });
                 Ok(data(response).warn(warnings))
@@ -197,7 +202,11 @@ impl ApiState {
         warnings.extend(self.nodes_behind(&state, &[&record.spec, &changed_spec]).await);
         let spread_before = record.spec.spread;
         let previous = Some(to_api_link(&state, link, record));
-        self.propose(action_for(link, &record.spec, change)).await?;
+        let action = action_for(link, &record.spec, change);
+        let consumers = &changed_spec.consumers;
+        let listeners = new_addresses(&record.spec.consumers, consumers);
+        self.check_listeners(&state, &action, listeners, |address| is_shared(consumers, address)).await?;
+        self.propose(action).await?;
 
         let (state, outdated) = self.state().await?;
         let result = types::LinkSetResult { link: changed_link(&state, link, name)?, before: spread_before, previous };

@@ -25,6 +25,7 @@ const ROUTES: &[&[Route]] = &[
     super::workload::ROUTES,
     super::leave::ROUTES,
     super::links::ROUTES,
+    super::listeners::ROUTES,
     super::media::ROUTES,
     super::nodes::ROUTES,
     super::output::ROUTES,

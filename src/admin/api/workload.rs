@@ -31,7 +31,9 @@ use postroad_trust::SecretValue;
 use serde_json::json;
 
 use super::{
-    ApiResult, ApiState, node_of,
+    ApiResult, ApiState,
+    listeners::{is_shared, new_workload_addresses},
+    node_of,
     request::{ApiRequest, OpenTo, Route, data, serve},
     types, unknown,
 };
@@ -253,6 +255,9 @@ impl ApiState {
         definition_base64: Option<&str>,
         original: Option<Original>,
     ) -> ApiResult {
+        let (state, _) = self.state().await?;
+        let consumers = spec.consumers.clone();
+        let listeners = new_workload_addresses(&state, name, &spec, definition_base64.is_some(), original.is_some());
         let spec = Box::new(spec);
         let action = match (definition_base64, original.map(Box::new)) {
             (None, None) => WorkloadAction::Put { name: name.clone(), spec, changed },
@@ -262,6 +267,8 @@ impl ApiState {
                 WorkloadAction::Define { name: name.clone(), spec, changed, definition, original }
             }
         };
+        let proposal = Action::Capability(action.clone().into());
+        self.check_listeners(&state, &proposal, listeners, |address| is_shared(&consumers, address)).await?;
         self.change_workload(call, action, name).await
     }
 

@@ -185,9 +185,9 @@ pub(crate) const NODES: &[Case] = &[
     Case { refused: "ams-1: node remove osl-5", code: "NOT_CONFIRMED", remedy: With("--yes"), ..CASE },
     Case {
         given: &[
-            "ams-1: link add mail --from osl-1=127.0.0.1:25 --to db-1=127.0.0.1:25",
+            "ams-1: link add mail --from osl-1=127.0.0.63:2525 --to db-1=127.0.0.1:25",
             "ams-1: link add logs --from db-1=127.0.0.1:1514 --to osl-1=127.0.0.1:514",
-            "ams-1: link add wiki --from osl-1=127.0.0.1:81 --from web-1=127.0.0.1:81 --to db-1=127.0.0.1:81",
+            "ams-1: link add wiki --from osl-1=127.0.0.63:8181 --from web-1=127.0.0.64:8181 --to db-1=127.0.0.1:81",
         ],
         refused: "ams-1: node remove osl-1 --yes",
         code: "NODE_HAS_LINKS",
@@ -261,14 +261,14 @@ pub(crate) const NODES: &[Case] = &[
         code: "LISTEN_TAKEN",
         remedy: ByHand(
             "another address or port",
-            &["ams-1: link add cache --from web-1=127.0.0.1:6379 --to db-1=127.0.0.1:6379"],
+            &["ams-1: link add cache --from web-1=127.0.0.64:6379 --to db-1=127.0.0.1:6379"],
         ),
         ..CASE
     },
     Case {
         refused: "ams-1: link add mail --from web-1=mail.example:25 --to db-1=127.0.0.1:25",
         code: "ADDRESS_INVALID",
-        remedy: ByHand("127.0.0.1:5432", &["ams-1: link add mail --from web-1=127.0.0.1:25 --to db-1=127.0.0.1:25"]),
+        remedy: ByHand("127.0.0.1:5432", &["ams-1: link add mail --from web-1=127.0.0.64:2525 --to db-1=127.0.0.1:25"]),
         ..CASE
     },
     Case {
