@@ -1,5 +1,6 @@
 //! `postroad context`: manages the clusters that this machine connects to over SSH.
 
+pub(super) mod refresh;
 pub(super) mod saved;
 
 use std::path::{Path, PathBuf};

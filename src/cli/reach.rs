@@ -183,7 +183,10 @@ pub(super) fn run(
                 human.extend(["\n", &context.style.dim(format_args!("As seen from {target}"))]);
             }
             let warnings = output.warnings.iter().map(|warning| flags.add_to(warning)).collect();
-            Ok(Output { human, warnings, ..output }.warn(context.skipped()))
+            let skipped = context.skipped();
+            let may_be_outdated = !skipped.is_empty() || matches!(command.as_str(), "status" | "node list");
+            let notes = if may_be_outdated { hosts.refresh() } else { Vec::new() };
+            Ok(Output { human, warnings, ..output }.warn(skipped).warn(notes))
         }
         Err(failure) => Err(Failure { hint: failure.hint.as_deref().map(|hint| flags.add_to(hint)), ..failure }),
     }

@@ -35,6 +35,25 @@ impl<'a> Removal<'a> {
         Self { is_forced, ..self }
     }
 
+    /// Returns a line that opens the confirmation if the subject is a node that may still be running. The operator may
+    /// believe that it is lost, for example because a colleague has replaced its host.
+    fn liveness(self, context: &Context) -> String {
+        if !matches!(self.kind, "node" | "control" | "relay") {
+            return String::new();
+        }
+        let name = self.name;
+        match context.call(endpoint::NODE_SHOW.request(name)).ok().map(|(node, _)| (node.alive, node.advertised)) {
+            Some((Some(true), address)) => {
+                let place = address.map_or_default(|address| format!(" at {address}"));
+                format!("{name} is alive{place}, and is reporting to the cluster.\n")
+            }
+            Some((Some(false), _)) => String::new(),
+            Some((None, _)) | None => {
+                format!("{name} may still be alive, because the leader did not report its state.\n")
+            }
+        }
+    }
+
     /// Asks the user to confirm `what`, unless `yes` is set or the removal would be rejected.
     pub(super) fn confirm(self, context: &Context, yes: bool, what: &str) -> Result<(), Failure> {
         if yes {
@@ -42,7 +61,7 @@ impl<'a> Removal<'a> {
         }
         let request = endpoint::REMOVAL_CHECK.request(segment(self.name)?).query("kind", self.kind);
         match context.send(request.query("force", if self.is_forced { "yes" } else { "no" })) {
-            Ok(_) => confirm(false, what),
+            Ok(_) => confirm(false, &format!("{}{what}", self.liveness(context))),
             // Older nodes do not have this route. They check the removal when they receive it.
             Err(failure) if failure.kind == Kind::Usage => confirm(false, what),
             Err(failure) if passphrase::is_interactive() => Err(failure.if_rejected("nothing was removed")),

@@ -47,7 +47,14 @@ use self::{
     shell::print_progress,
     steps::PlanExecutor,
 };
-use super::{Context, confirm, contexts::saved::SavedContext, passphrase};
+use super::{
+    Context, confirm,
+    contexts::{
+        refresh::{Refreshed, Scope, refresh},
+        saved::SavedContext,
+    },
+    passphrase,
+};
 
 const NEXT: &str = "You need both to add control nodes and to restore a backup.
 
@@ -204,6 +211,9 @@ impl Hosts {
         let sites = self.sites.iter().flat_map(|site| site.0.clone()).collect();
         let names = self.names.clone();
         let addresses = self.addresses.clone();
+        let is_ipv6_target = |target: &Target| target.host_name().is_ok_and(|name| inputs::is_ipv6_name(&name));
+        let has_ipv6_name = addresses.iter().any(|(_, address)| inputs::is_ipv6_name(address))
+            || shell::map_parallel(&self.targets, is_ipv6_target).contains(&true);
         let installs_docker = !self.no_docker;
         let installs_restic = !self.no_restic;
         let replaces = Vec::new();
@@ -213,6 +223,7 @@ impl Hosts {
             sites,
             names,
             addresses,
+            has_ipv6_name,
             replaces,
             release_key,
             installs_docker,
@@ -311,6 +322,15 @@ impl Hosts {
             .warn(show::notes(&plan))
             .warn(shell::password_notes(&inspected)))
     }
+}
+
+/// Brings a context up to date before a command logs in to its hosts, and prints the changes.
+fn refresh_context(saved: &SavedContext, scope: Scope) -> Refreshed {
+    let refreshed = refresh(saved, &Client::over_ssh(saved.targets()), scope);
+    for note in &refreshed.notes {
+        print_progress(note);
+    }
+    refreshed
 }
 
 /// Whether this node's host was given on the command line.

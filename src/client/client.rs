@@ -91,6 +91,11 @@ impl Client {
         self.connector.remote()?.current()
     }
 
+    /// Whether another request over ssh would be cheap, because it needs no login and no wait for a leader.
+    pub fn is_connected_to_leader(&self) -> bool {
+        self.connector.remote().is_some_and(Remote::has_leader)
+    }
+
     /// Explains why other hosts were skipped.
     #[doc(hidden)]
     pub fn skipped(&self) -> Vec<String> {

@@ -161,6 +161,11 @@ impl Remote {
         self.targets.get(self.state().current)
     }
 
+    /// Whether a connection is open to a host that could reach the leader when the connection was opened.
+    pub(crate) fn has_leader(&self) -> bool {
+        self.state().idle.last().is_some_and(|(_, login)| login.leader_contact() == Contact::Leader)
+    }
+
     /// The reasons why targets other than the current one did not respond.
     pub(crate) fn skipped(&self) -> Vec<String> {
         let state = self.state();

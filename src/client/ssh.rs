@@ -154,6 +154,18 @@ impl Target {
         Ok(shared::setting(&settings, "hostname").unwrap_or(self.host()).to_owned())
     }
 
+    /// Returns a target for another host, with the user and the port that ssh uses for this target.
+    pub fn with_host(&self, host: &str) -> Result<Self, Failure> {
+        let settings = shared::settings(self)?;
+        let user = shared::setting(&settings, "user").map_or_default(|user| format!("{user}@"));
+        let text = match shared::setting(&settings, "port").filter(|port| *port != "22") {
+            Some(port) if host.contains(':') => format!("ssh://{user}[{host}]:{port}"),
+            Some(port) => format!("ssh://{user}{host}:{port}"),
+            None => format!("{user}{host}"),
+        };
+        text.parse()
+    }
+
     /// The login user, according to ssh's configuration.
     fn user(&self) -> Result<String, Failure> {
         if self.is_this_host() {

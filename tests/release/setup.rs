@@ -5,6 +5,7 @@ mod deploy_key;
 mod django;
 mod first_day;
 mod interrupted;
+mod ipv6;
 mod recover;
 mod refused;
 mod tutorial;

@@ -165,8 +165,8 @@ impl ClusterState {
                     code::ADDRESS_TAKEN,
                     format!("{} ({other}) advertises {advertised} already", record.name),
                     format!(
-                        "Give each node its own address, or remove the other node: postroad node remove {0}. If this \
-                         host is a reinstall of that node: postroad node re-enroll {0}",
+                        "Give each node its own address. If that node no longer exists, remove it: postroad node remove \
+                         {0}. If this host is a reinstall of that node: postroad node re-enroll {0}",
                         record.name
                     ),
                 ));

@@ -98,7 +98,10 @@ impl ClusterState {
         let record = self.token(token, "List the tokens: postroad token list")?;
         if let Some(used) = record.holder.used() {
             let hint = match self.nodes.get(&used.node) {
-                Some(node) => format!("Remove the node instead: postroad node remove {}", node.name),
+                Some(node) => format!(
+                    "If you do not trust the host that used it, remove its node: postroad node remove {}",
+                    node.name
+                ),
                 None => String::new(),
             };
             return Err(Refusal::new(code::TOKEN_USED, self.describe_use(now, used), hint));

@@ -8,7 +8,10 @@ use postroad_host::output::errors::Failure;
 
 use crate::{
     boot,
-    cli::contexts::saved::{self, SavedContext},
+    cli::contexts::{
+        refresh::{Scope, refresh},
+        saved::{self, SavedContext},
+    },
 };
 
 /// The reserved context name for the local node.
@@ -70,6 +73,14 @@ impl Hosts {
     /// Returns the targets to try, in order.
     pub(crate) fn targets(&self) -> Vec<Target> {
         self.named.as_ref().map_or_else(|| self.all.clone(), |(_, target)| vec![target.clone()])
+    }
+
+    /// Updates the saved context after a command, if that needs no further login. Returns notes about the changes.
+    pub(crate) fn refresh(&self) -> Vec<String> {
+        // Read the context again, because the command may have changed it.
+        let saved = self.saved.as_ref().and_then(|saved| SavedContext::read(&saved.name).ok()?);
+        let saved = saved.filter(|_| self.client.is_connected_to_leader());
+        saved.map_or_default(|saved| refresh(&saved, &self.client, Scope::Routine).notes)
     }
 
     fn new(context: &str, saved: Option<SavedContext>, all: Vec<Target>) -> Self {

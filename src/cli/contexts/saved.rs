@@ -5,6 +5,7 @@ use std::{
     fs::{self, File},
     io::{self, ErrorKind, Write as _},
     path::{self, Path, PathBuf},
+    time::SystemTime,
 };
 
 use postroad_client::ssh::Target;
@@ -20,6 +21,9 @@ const CURRENT: &str = "current";
 
 /// The extension of the file that records which host to try first.
 const LAST_HOST_EXTENSION: &str = "last";
+
+/// The extension of the file that records which of the cluster's addresses have been compared with the context.
+const CHECKED_EXTENSION: &str = "checked";
 
 /// The connection details for one cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -117,6 +121,21 @@ impl SavedContext {
         Some(file(&self.name).ok()?.with_extension(LAST_HOST_EXTENSION))
     }
 
+    /// Returns the time of the last change to the context.
+    pub(super) fn modified(&self) -> Option<SystemTime> {
+        fs::metadata(file(&self.name).ok()?).and_then(|metadata| metadata.modified()).ok()
+    }
+
+    /// Returns the lines of the last [`Self::set_checked`]. They only save time, so errors are ignored.
+    pub(super) fn checked(&self) -> Vec<String> {
+        let text = file(&self.name).and_then(|path| read_if_exists(&path.with_extension(CHECKED_EXTENSION)));
+        text.ok().flatten().map_or_default(|text| text.lines().map(str::to_owned).collect())
+    }
+
+    pub(super) fn set_checked(&self, lines: &[String]) {
+        let _ = file(&self.name).and_then(|path| write(&path.with_extension(CHECKED_EXTENSION), &lines.join("\n")));
+    }
+
     pub(crate) fn targets(&self) -> Vec<Target> {
         self.hosts.iter().map(|host| host.target.clone()).collect()
     }
@@ -170,8 +189,10 @@ fn not_found_error(message: String) -> Failure {
 /// change a different cluster.
 pub(crate) fn remove(name: &Name) -> Result<(), Failure> {
     let path = file(name)?;
-    // This file is missing if the context was never used.
-    let _ = fs::remove_file(path.with_extension(LAST_HOST_EXTENSION));
+    // These files are missing if the context was never used.
+    for extension in [LAST_HOST_EXTENSION, CHECKED_EXTENSION] {
+        let _ = fs::remove_file(path.with_extension(extension));
+    }
     fs::remove_file(&path).map_err(|error| unwritable(&path, &error))
 }
 

@@ -76,8 +76,9 @@ fn listen(port: u16) -> io::Result<()> {
 }
 
 fn reach(probe: &Probe) -> ProbeResult {
-    // Prefer IPv4, because nodes only use IPv4 by default.
-    let found = probe.address.to_socket_addrs().into_iter().flatten().min_by_key(SocketAddr::is_ipv6);
+    // Prefer IPv4 if this host has a route for it, because nodes only use IPv4 by default.
+    let found = probe.address.to_socket_addrs().into_iter().flatten();
+    let found = found.min_by_key(|address| (!has_route(*address), address.is_ipv6()));
     let Some(address) = found else { return ProbeResult::default() };
     thread::scope(|scope| {
         let udp = scope.spawn(|| probe.with_udp && responds_to_udp(address).is_ok());
@@ -86,11 +87,20 @@ fn reach(probe: &Probe) -> ProbeResult {
     })
 }
 
+/// Connecting a UDP socket looks up the route, and sends nothing.
+fn has_route(address: SocketAddr) -> bool {
+    udp_socket_for(address).and_then(|socket| socket.connect(address)).is_ok()
+}
+
+fn udp_socket_for(address: SocketAddr) -> io::Result<UdpSocket> {
+    UdpSocket::bind(if address.is_ipv6() { "[::]:0" } else { "0.0.0.0:0" })
+}
+
 /// Sends a QUIC initial packet with a reserved version, to which a running node also responds (RFC 9000, section 6).
 fn responds_to_udp(address: SocketAddr) -> io::Result<()> {
     let mut packet = [0; 1_200];
     packet[..6].copy_from_slice(&[0xc0, 0x1a, 0x2a, 0x3a, 0x4a, 8]);
-    let socket = UdpSocket::bind(if address.is_ipv6() { "[::]:0" } else { "0.0.0.0:0" })?;
+    let socket = udp_socket_for(address)?;
     socket.set_read_timeout(Some(WAIT / UDP_TRIES))?;
     for _ in 0..UDP_TRIES {
         socket.send_to(&packet, address)?;

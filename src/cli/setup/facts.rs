@@ -77,6 +77,12 @@ impl Facts {
         self.all("address").filter_map(|address| address.parse().ok())
     }
 
+    /// Whether the host needs IPv6 to reach hosts outside its own network.
+    pub(super) fn has_only_ipv6(&self) -> bool {
+        let has_ipv4 = self.addresses().any(|address| address.is_ipv4()) && !self.has("lacks-ipv4-route");
+        !has_ipv4 && self.addresses().any(|address| address.is_ipv6())
+    }
+
     /// Whether both sets of facts come from the same running system. `/etc/machine-id` is not used, because cloned
     /// disks share it. Containers share the kernel's boot ID, but not their PID namespace. Clones of a running machine
     /// share both, but not their addresses.

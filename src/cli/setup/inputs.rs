@@ -1,6 +1,9 @@
 //! The inputs to a plan: what the operator requested, and what is known about the hosts and the cluster.
 
-use std::{net::Ipv6Addr, path::Path};
+use std::{
+    net::{IpAddr, Ipv6Addr, ToSocketAddrs as _},
+    path::Path,
+};
 
 use postroad_client::ssh::Target;
 use postroad_cluster::id::{Name, NameError, NodeId, Role};
@@ -18,6 +21,8 @@ pub(super) struct DesiredCluster {
     pub(super) sites: Vec<(String, Name)>,
     pub(super) names: Vec<(String, Name)>,
     pub(super) addresses: Vec<(String, String)>,
+    /// Whether the name of a host, or an advertised name, resolves only to IPv6 addresses on this machine.
+    pub(super) has_ipv6_name: bool,
     /// The nodes that the hosts on the command line replace.
     pub(super) replaces: Vec<Name>,
     pub(super) release_key: Option<String>,
@@ -137,6 +142,17 @@ pub(super) fn with_port(address: &str, port: u16) -> String {
         Err(_) if address.contains(':') => address.to_owned(),
         Err(_) => format!("{address}:{port}"),
     }
+}
+
+/// Whether `address` is a host name, with or without a port, that resolves only to IPv6 addresses.
+pub(super) fn is_ipv6_name(address: &str) -> bool {
+    let address = with_port(address, 1);
+    if split(&address).is_none_or(|(host, _)| host.trim_matches(['[', ']']).parse::<IpAddr>().is_ok()) {
+        return false;
+    }
+    let found = address.to_socket_addrs().into_iter().flatten().map(|found| found.ip().to_canonical());
+    let found: Vec<IpAddr> = found.filter(|ip| !ip.is_loopback()).collect();
+    !found.is_empty() && found.iter().all(IpAddr::is_ipv6)
 }
 
 /// Splits an address into its host and port.

@@ -34,6 +34,8 @@ for address in $(hostname -I 2>/dev/null ||
     ip -o address show scope global 2>/dev/null | sed 's/.* inet6* \([^ /]*\).*/\1/'); do
     fact address "$address"
 done
+# Addresses do not show whether a host can use IPv4, because Docker's bridge always has one.
+grep -qsE '^[^[:space:]]+[[:space:]]+00000000[[:space:]]' /proc/net/route || fact lacks-ipv4-route
 
 for protocol in tcp udp; do
     # shellcheck disable=SC2013 # Each line is one word.

@@ -153,10 +153,7 @@ pub(super) fn plan(
         configurations.push(configuration);
     }
     check_mentions(desired, &plan)?;
-    let has_ipv6 = plan.enrolled().filter_map(|node| node.address.as_ref()).any(|address| address.starts_with('['));
-    let gains_ipv6 =
-        plan.hosts.iter().zip(&configurations).any(|(host, configuration)| address::needs_ipv6(host, configuration));
-    let uses_ipv6 = has_ipv6 || gains_ipv6;
+    let uses_ipv6 = address::uses_ipv6(desired, inspected, &plan, &configurations);
     for (host, configuration) in plan.hosts.iter_mut().zip(&configurations) {
         plan_installation(desired, host, configuration, uses_ipv6)?;
     }
@@ -312,10 +309,14 @@ fn place(
     let replaces_node = desired.replaces.contains(&name);
     if member.is_none() && enrolled.is_some() && !facts.has("token") && !replaces_node {
         let cluster = &desired.cluster;
-        let hint = format!(
-            "Add {rename}. If that node's host is lost, replace it and give up any data that only it has: postroad \
-             recover {cluster} --off {name}={target}"
-        );
+        let hint = if enrolled.is_some_and(|node| node.is_alive) {
+            format!("That node is alive. To add this host as another node, add {rename}")
+        } else {
+            format!(
+                "Add {rename}. If that node's host is lost, replace it and give up any data that only it has: postroad \
+                 recover {cluster} --off {name}={target}"
+            )
+        };
         return taken(
             format!("{} already has a node named {name}, and {target} is a different host", desired.cluster),
             hint,

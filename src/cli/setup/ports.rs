@@ -144,7 +144,7 @@ fn evaluate(ports: &[Port], results: &[(usize, &str, ProbeResult)]) -> Result<Ve
     let mut warnings = Vec::new();
     let mut closed = Vec::new();
     let mut hints = Vec::new();
-    for (index, Port { node, host, probe, .. }) in ports.iter().enumerate() {
+    for (index, Port { node, host, probe, from: probers }) in ports.iter().enumerate() {
         let those = |is_meant: fn(ProbeResult) -> bool| {
             let names: Vec<_> = results
                 .iter()
@@ -177,6 +177,18 @@ fn evaluate(ports: &[Port], results: &[(usize, &str, ProbeResult)]) -> Result<Ve
             ));
         } else if let Some(from) = those(|reached| !reached.tcp && !reached.udp) {
             closed.push(format!("{from} cannot reach {node} at {address} over UDP or TCP"));
+            let has_failed = |prober: &Host| {
+                results.iter().any(|(at, name, result)| *at == index && *name == prober.name.as_str() && !result.tcp)
+            };
+            let ipv6_prober =
+                probers.iter().find(|prober| prober.inspected.facts.has_only_ipv6() && has_failed(prober));
+            if let Some(prober) = ipv6_prober {
+                hints.push(format!(
+                    "{} has only IPv6. Check that {name} has an IPv6 address, and that {node} has relay = \
+                     \"[::]:{port}\" under [listen] if it is already running",
+                    prober.name
+                ));
+            }
             hints.push(open(&["udp", "tcp"]));
             hints.extend(other_address.map(|flag| format!("If the address is wrong, override it: {flag}")));
         } else {

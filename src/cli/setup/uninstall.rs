@@ -5,6 +5,7 @@
 //! stopped and its keys are deleted, and only then does Compose start anything. Marker files on the hosts tell a later
 //! run where to resume.
 
+mod missing_host;
 mod plan;
 
 use clap::Args;
@@ -26,13 +27,21 @@ use postroad_cluster::{
 use postroad_host::output::{errors::Failure, format::plural, result::Output, shell::quoted};
 use serde_json::json;
 
-use self::plan::{Cluster, Host, Plan, Project};
+use self::plan::{Cluster, Host, Member, Plan, Project};
 use super::{
     facts::Facts,
     program::Program,
+    refresh_context,
     shell::{self, RESUME_HINT, map_parallel, print_progress},
 };
-use crate::cli::{Context, confirm_by, contexts::saved, passphrase};
+use crate::cli::{
+    Context, confirm_by,
+    contexts::{
+        refresh::{Refreshed, Scope},
+        saved,
+    },
+    passphrase,
+};
 
 const DESTROYED_NOTICE: &str = "The cluster is destroyed, including its ingress, links, balancers, secrets, \
                                 certificates, alerts and scheduled backups.";
@@ -63,21 +72,27 @@ impl Command {
     /// Fails if a host does not respond, the plan is not confirmed, or a step fails.
     pub fn run(&self, _context: &Context) -> Result<Output, Failure> {
         let name = &self.cluster;
-        let saved = saved::named(name.as_str())?;
+        let Refreshed { context: saved, nodes, .. } = refresh_context(&saved::named(name.as_str())?, Scope::EveryHost);
+        let with_hint = |failure: Failure, host: &saved::Host| {
+            if failure.kind != Kind::Unreachable {
+                return failure;
+            }
+            let is_alive =
+                nodes.iter().flatten().find(|node| node.name == host.node.as_str()).and_then(|node| node.alive);
+            failure.hint(missing_host::hint(name, host.node.as_str(), is_alive))
+        };
         print_progress(&format!("inspecting {}", plural(saved.hosts.len() as u64, "host")));
         if passphrase::is_interactive() {
             // Log in to one host at a time, so that the prompts are not interleaved.
             for host in &saved.hosts {
-                shell::log_in(&host.target).map_err(|failure| with_recovery_hint(failure, name, &host.node))?;
+                shell::log_in(&host.target).map_err(|failure| with_hint(failure, host))?;
             }
         }
-        let found = map_parallel(&saved.hosts, |host| {
-            inspect(host).map_err(|failure| with_recovery_hint(failure, name, &host.node))
-        });
+        let found = map_parallel(&saved.hosts, |host| inspect(host).map_err(|failure| with_hint(failure, host)));
         let hosts = found.into_iter().collect::<Result<Vec<_>, _>>()?;
         let client = if plan::needs_cluster(&hosts)? { Some(control_client(&hosts)?) } else { None };
         let cluster = client.as_ref().map(query_cluster).transpose()?;
-        let plan = plan::plan(&hosts, cluster.as_ref())?;
+        let plan = plan::plan(name, &hosts, cluster.as_ref())?;
         show(name, &hosts, &plan);
         confirm_by(name.as_str(), self.yes, &format!("{name} will be uninstalled as planned, which cannot be undone"))?;
 
@@ -131,6 +146,7 @@ fn inspect(known: &saved::Host) -> Result<Host, Failure> {
     let member = facts.membership().ok().flatten();
     Ok(Host {
         node: member.as_ref().map_or(&known.node, |member| &member.name).clone(),
+        id: member.as_ref().map(|member| member.id),
         target: known.target.clone(),
         is_running: member.as_ref().is_some_and(|member| member.is_running),
         is_control: member.as_ref().is_some_and(|member| member.roles.contains(&Role::Control)),
@@ -139,18 +155,6 @@ fn inspect(known: &saved::Host) -> Result<Host, Failure> {
         is_leaving: progress.has("leaving"),
         marks: progress.all("mark").filter_map(|name| name.parse().ok()).collect(),
     })
-}
-
-fn with_recovery_hint(failure: Failure, cluster: &Name, node: &Name) -> Failure {
-    if failure.kind != Kind::Unreachable {
-        return failure;
-    }
-    failure.hint(format!(
-        "Every host must be reachable, or a project could end up running twice.\n\
-         Bring {node} back if you can. If it is lost, power it off permanently, and give up any data that only it \
-         has: postroad node remove {node} --force\n\
-         If other nodes are already uninstalled: postroad context remove {cluster} {node}"
-    ))
 }
 
 fn control_client(hosts: &[Host]) -> Result<Client, Failure> {
@@ -172,7 +176,8 @@ fn query_cluster(client: &Client) -> Result<Cluster, Failure> {
     for status in &page.workloads {
         workloads.push(present::workload_to_change(client, &status.name)?.0);
     }
-    let nodes = list.nodes.into_iter().map(|node| (node.name, node.alive == Some(true))).collect();
+    let nodes =
+        list.nodes.into_iter().map(|node| Member { name: node.name, id: node.id, is_alive: node.alive }).collect();
     Ok(Cluster { nodes, workloads })
 }
 

@@ -41,12 +41,15 @@ use super::{
     host_program::{self, Replacements, host_release, node_release},
     needrestart,
     program::{self, Program, unusable},
+    refresh_context,
     shell::{self, RESUME_HINT, print_progress},
     steps::{self, retry},
 };
 use crate::{
     cli::{
-        Context, confirm, read,
+        Context, confirm,
+        contexts::refresh::Scope,
+        read,
         update::own_release::{self, OwnRelease},
     },
     version::version,
@@ -89,6 +92,10 @@ impl Command {
     /// # Errors
     /// Fails if a node has no reachable and suitable host, the plan is not confirmed, or the update fails.
     pub fn run(&self, context: &Context) -> Result<Output, Failure> {
+        if let Some(saved) = context.saved()? {
+            refresh_context(&saved, Scope::SavedHosts);
+        }
+        let context = &context.with_route_options(context.route_options.clone());
         let Some(hosts) = context.route()?.hosts() else {
             return Err(Failure::usage("upgrade needs a context, because it connects to the hosts over SSH")
                 .hint("Select one with --context, or add one: postroad context add NAME TARGET"));

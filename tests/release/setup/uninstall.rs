@@ -82,3 +82,48 @@ fn uninstall_leaves_project_running_under_compose_only_on_its_owner() {
     assert_eq!(datacenter.run("fra-1", "docker ps --quiet"), "");
     assert!(datacenter.run("fra-1", "cat /var/lib/postroad/mounts/shop/project/files/index.html").starts_with("kept"));
 }
+
+#[test]
+fn outdated_context_learns_the_replaced_host_and_no_hint_removes_its_node() {
+    let Some(datacenter) = Datacenter::start(4) else { return };
+    datacenter.run(LAPTOP, &format!("postroad setup harbour root@ams-1 admin@fra-1 root@par-1 {UNATTENDED}"));
+    let contexts = ".config/postroad/contexts";
+    datacenter.run(LAPTOP, &format!("cp {contexts}/harbour.toml outdated.toml"));
+    let forget =
+        || datacenter.run(LAPTOP, &format!("cp outdated.toml {contexts}/harbour.toml; rm -f {contexts}/*.checked"));
+    datacenter.control(&["off", "fra-1"]);
+    datacenter.until(LAPTOP, &format!("postroad recover harbour --off fra-1=root@lon-1 {UNATTENDED}"), |_| true);
+    datacenter.until_complete(LAPTOP, &["ams-1", "fra-1", "par-1"]);
+
+    // The new host does not accept this operator's key.
+    forget();
+    let lock_out = "for home in /root /home/admin; do mv $home/.ssh $home/.ssh-off; done";
+    datacenter.run("lon-1", lock_out);
+    datacenter.run(LAPTOP, "for socket in /tmp/postroad-ssh-*/*; do ssh -O exit -S $socket any || true; done");
+    let refused = datacenter.attempt(LAPTOP, "postroad uninstall harbour --yes").printed();
+    assert!(!refused.contains("node remove") && refused.contains("fra-1 is alive"), "{refused}");
+    for flag in ["", "--force"] {
+        let asked = datacenter.attempt(LAPTOP, &format!("postroad node remove fra-1 {flag}")).printed();
+        assert!(asked.contains("NOT_CONFIRMED") && asked.contains("fra-1 is alive at lon-1:9443"), "{asked}");
+    }
+    datacenter.run("lon-1", "for home in /root /home/admin; do mv $home/.ssh-off $home/.ssh; done");
+
+    forget();
+    datacenter.run(LAPTOP, "postroad node list");
+    let listed = datacenter.run(LAPTOP, "postroad context list");
+    assert!(listed.contains("admin@lon-1") && !listed.contains("admin@fra-1"), "{listed}");
+
+    // This context has neither the current host of fra-1 nor any host for par-1, and it has a node that was removed.
+    forget();
+    datacenter.run(LAPTOP, "postroad context remove harbour par-1");
+    let removed = r#"[[hosts]]\ntarget = "admin@203.0.113.12"\nnode = "old-1"\n"#;
+    datacenter.run(LAPTOP, &format!("printf '{removed}' >>{contexts}/harbour.toml"));
+    println!("{}", datacenter.run(LAPTOP, "postroad uninstall harbour --yes 2>&1"));
+    for server in ["ams-1", "par-1", "lon-1"] {
+        assert_eq!(
+            datacenter.run(server, "find /etc/systemd/system /usr/local/bin -name '*postroad*'"),
+            "",
+            "{server}"
+        );
+    }
+}

@@ -9,7 +9,7 @@ use super::{CLUSTER_PORT, Host, Plan, given};
 use crate::cli::setup::{
     configuration::Configuration,
     fitness::unsuitable_host,
-    inputs::{DesiredCluster, split, with_port},
+    inputs::{DesiredCluster, InspectedHost, split, with_port},
 };
 
 /// Returns the host's address, or `None` if it keeps an address that only its stopped node knows. `enrolled_at` is the
@@ -64,9 +64,24 @@ pub(super) fn is_replacement(host: &Host, configuration: &Configuration) -> bool
     !host.is_new() && !facts.has("enabled") && !facts.has("active") && configuration.get("relay.advertised").is_none()
 }
 
+/// Whether the nodes must use IPv6 as well as IPv4. `configurations` belong to the plan's hosts.
+pub(super) fn uses_ipv6(
+    desired: &DesiredCluster,
+    inspected: &[InspectedHost],
+    plan: &Plan,
+    configurations: &[Configuration],
+) -> bool {
+    let has_ipv6_address =
+        plan.enrolled().filter_map(|node| node.address.as_ref()).any(|address| address.starts_with('['))
+            || plan.hosts.iter().zip(configurations).any(|(host, configuration)| needs_ipv6(host, configuration));
+    // A name does not show its address family. Without a new host, the cluster already works as it is configured.
+    let has_ipv6_host = desired.has_ipv6_name || inspected.iter().any(|host| host.facts.has_only_ipv6());
+    has_ipv6_address || (has_ipv6_host && plan.hosts.iter().any(Host::is_new))
+}
+
 /// Whether other nodes need IPv6 to reach this host. If the address is unknown, the listen address decides, because a
 /// node that listens only on IPv4 cannot advertise an IPv6 address.
-pub(super) fn needs_ipv6(host: &Host, configuration: &Configuration) -> bool {
+fn needs_ipv6(host: &Host, configuration: &Configuration) -> bool {
     if host.role == Role::Node {
         return false;
     }
@@ -87,7 +102,9 @@ fn dialled(host: &Host) -> Option<String> {
     let is_loopback =
         inspected.dialled == "localhost" || inspected.dialled.parse().is_ok_and(|ip: IpAddr| ip.is_loopback());
     if is_loopback {
-        return inspected.facts.addresses().min_by_key(IpAddr::is_ipv6).map(|address| address.to_string());
+        let prefers_ipv6 = inspected.facts.has_only_ipv6();
+        let own = inspected.facts.addresses().min_by_key(|address| address.is_ipv6() != prefers_ipv6);
+        return own.map(|address| address.to_string());
     }
     Some(inspected.dialled.clone())
 }

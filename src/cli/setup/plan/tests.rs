@@ -20,6 +20,7 @@ pub(in super::super) fn desired() -> DesiredCluster {
         sites: Vec::new(),
         names: Vec::new(),
         addresses: Vec::new(),
+        has_ipv6_name: false,
         replaces: Vec::new(),
         release_key: None,
         installs_docker: true,
@@ -98,6 +99,30 @@ fn each_host_gets_binary_for_its_architecture() {
         let failure = plan(&desired, &[host("a", facts)], None).unwrap_err();
         assert!(failure.message.contains(says), "{failure:?}");
     }
+}
+
+#[test]
+fn nodes_listen_on_ipv6_if_a_host_or_its_name_has_no_ipv4() {
+    let only_ipv6 = "address 2001:db8::7;lacks-ipv4-route";
+    for (facts, has_ipv6_name, expected) in [
+        ("", false, false),
+        ("lacks-ipv4-route", false, false),
+        ("address 2001:db8::7", false, false),
+        ("address 2001:db8::7", true, true),
+        (only_ipv6, false, true),
+    ] {
+        let plan =
+            plan(&DesiredCluster { has_ipv6_name, ..desired() }, &[host("a", ""), host("b", facts)], None).unwrap();
+        for host in &plan.hosts {
+            let edits: Vec<String> = host.edits().iter().map(ToString::to_string).collect();
+            for edit in ["listen.relay = [::]:9443", "listen.outbound = [::]:0"] {
+                assert_eq!(edits.iter().any(|found| found == edit), expected, "{facts}: {edits:?}");
+            }
+        }
+    }
+    let member = InspectedHost { is_named: false, ..host("a", &format!("{};{only_ipv6}", member("a", 1, "ff", true))) };
+    let added = plan(&desired(), &[host("b", "address 2001:db8::8"), member], Some(&roster(&[("a", true)]))).unwrap();
+    assert!(added.hosts[0].edits().iter().any(|edit| edit.key == "listen.outbound"), "{added:?}");
 }
 
 #[test]

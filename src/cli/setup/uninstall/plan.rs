@@ -6,7 +6,7 @@ use postroad_api::{
 };
 use postroad_client::ssh::Target;
 use postroad_cluster::{
-    id::Name,
+    id::{Name, NodeId},
     refusal::{Kind, code},
     workload::{
         container::{ContainerKind, is_engine_name},
@@ -15,9 +15,13 @@ use postroad_cluster::{
 };
 use postroad_host::output::errors::Failure;
 
+use super::missing_host;
+
 /// An inspected host from the context.
 pub(super) struct Host {
     pub(super) node: Name,
+    /// The ID of the node whose keys the host has.
+    pub(super) id: Option<NodeId>,
     pub(super) target: Target,
     /// The fingerprint of the cluster whose keys the host has.
     pub(super) fingerprint: Option<String>,
@@ -33,9 +37,16 @@ pub(super) struct Host {
 
 /// The cluster, as reported by a control node.
 pub(super) struct Cluster {
-    /// The name of each node, and whether it is reachable.
-    pub(super) nodes: Vec<(String, bool)>,
+    pub(super) nodes: Vec<Member>,
     pub(super) workloads: Vec<Workload>,
+}
+
+/// A node of the cluster.
+pub(super) struct Member {
+    pub(super) name: String,
+    pub(super) id: NodeId,
+    /// Whether the node reports to the leader, or `None` if there is no leader.
+    pub(super) is_alive: Option<bool>,
 }
 
 /// A project that will keep running under Compose.
@@ -71,7 +82,7 @@ pub(super) fn needs_cluster(hosts: &[Host]) -> Result<bool, Failure> {
 }
 
 /// `cluster` is `None` once the cluster has stopped managing its workloads.
-pub(super) fn plan<'a>(hosts: &'a [Host], cluster: Option<&'a Cluster>) -> Result<Plan<'a>, Failure> {
+pub(super) fn plan<'a>(context: &Name, hosts: &'a [Host], cluster: Option<&'a Cluster>) -> Result<Plan<'a>, Failure> {
     let mut plan = Plan::default();
     let Some(cluster) = cluster else {
         for host in hosts {
@@ -82,8 +93,8 @@ pub(super) fn plan<'a>(hosts: &'a [Host], cluster: Option<&'a Cluster>) -> Resul
         }
         return Ok(plan);
     };
-    for (node, is_alive) in &cluster.nodes {
-        check_node(hosts, node, *is_alive)?;
+    for node in &cluster.nodes {
+        check_node(context, hosts, node)?;
     }
     for workload in &cluster.workloads {
         let name = &workload.name;
@@ -132,19 +143,24 @@ pub(super) fn plan<'a>(hosts: &'a [Host], cluster: Option<&'a Cluster>) -> Resul
 }
 
 /// Checks that the node can be removed. Otherwise it would keep running its last known workloads alongside Compose.
-fn check_node(hosts: &[Host], node: &str, is_alive: bool) -> Result<(), Failure> {
-    let if_lost = format!(
-        "If it is lost, power it off permanently, and give up any data that only it has: postroad node remove {node} \
-         --force"
-    );
-    let Some(host) = hosts.iter().find(|host| host.node.as_str() == node) else {
-        let message = format!("{node} is not in the context, and could keep running workloads");
-        let hint = format!("Add it: postroad context add NAME TARGET. {if_lost}");
+fn check_node(context: &Name, hosts: &[Host], node: &Member) -> Result<(), Failure> {
+    let name = &node.name;
+    let hint = missing_host::hint(context, name, node.is_alive);
+    let Some(host) = hosts.iter().find(|host| host.node.as_str() == name) else {
+        let message = format!("{name} is not in the context, and could keep running workloads");
         return Err(Failure::not_found("HOST_NOT_IN_CONTEXT", message).hint(hint));
     };
-    if !is_alive || !host.is_running {
-        let message = format!("cannot stop the workloads on {node}, because it is not reporting");
-        let hint = format!("Start its node on {}: systemctl start postroad. {if_lost}", host.target);
+    if node.is_alive != Some(true) {
+        let message = format!("cannot stop the workloads on {name}, because it is not reporting");
+        return Err(Failure::new(Kind::Unreachable, code::NODE_SILENT.as_str(), message).hint(hint));
+    }
+    if host.id != Some(node.id) {
+        let message = format!("{} is no longer the host of {name}", host.target);
+        return Err(Failure::not_found("HOST_NOT_IN_CONTEXT", message).hint(hint));
+    }
+    if !host.is_running {
+        let message = format!("cannot stop the workloads on {name}, because its node has just stopped");
+        let hint = format!("Start its node on {}: systemctl start postroad", host.target);
         return Err(Failure::new(Kind::Unreachable, code::NODE_SILENT.as_str(), message).hint(hint));
     }
     Ok(())
@@ -228,6 +244,10 @@ mod tests {
 
     use super::*;
 
+    fn id_of(node: &str) -> u64 {
+        if node == "a" { 1 } else { 2 }
+    }
+
     /// Builds the hosts `a` and `b`. A word such as `b:marked` specifies how a host differs from a running node.
     fn hosts(words: &str) -> Vec<Host> {
         let host = |node: &str| {
@@ -235,6 +255,7 @@ mod tests {
             let has_left = is("left") || is("clean");
             Host {
                 node: node.parse().unwrap(),
+                id: (!has_left).then(|| NodeId(if is("replaced") { 9 } else { id_of(node) })),
                 target: node.parse().unwrap(),
                 fingerprint: (!has_left).then(|| is("foreign").to_string()),
                 is_running: !has_left && !is("down"),
@@ -266,12 +287,14 @@ mod tests {
             "name": "shop", "spec": { "containers": { "kind": kind } }, "made": 0, "changed": 1, "status": status,
             "certificates": [], "rollouts": [], "as_of": 1,
         });
-        let nodes = vec![("a".to_owned(), true), ("b".to_owned(), true)];
+        let nodes = ["a", "b"]
+            .map(|name| Member { name: name.to_owned(), id: NodeId(id_of(name)), is_alive: Some(true) })
+            .into();
         Cluster { nodes, workloads: vec![serde_json::from_value(workload).unwrap()] }
     }
 
     fn outcome(hosts: &[Host], cluster: &Cluster) -> Result<String, Failure> {
-        let plan = plan(hosts, needs_cluster(hosts)?.then_some(cluster))?;
+        let plan = plan(&"harbour".parse().unwrap(), hosts, needs_cluster(hosts)?.then_some(cluster))?;
         let mut steps = vec!["give back".to_owned(); plan.released.len()];
         steps.extend(vec!["stop".to_owned(); plan.stopped.len()]);
         for project in &plan.projects {
@@ -279,6 +302,18 @@ mod tests {
             steps.push(format!("start {services} on {}", project.host.node));
         }
         Ok(steps.join(", "))
+    }
+
+    #[test]
+    fn removal_is_suggested_only_for_a_node_that_the_leader_cannot_reach() {
+        for words in ["a:absent", "a:clean", "a:replaced", "a:down"] {
+            for is_alive in [Some(true), Some(false), None] {
+                let mut cluster = cluster("compose", &json!({}));
+                cluster.nodes[0].is_alive = is_alive;
+                let hint = outcome(&hosts(words), &cluster).unwrap_err().hint.unwrap();
+                assert_eq!(hint.contains("node remove"), is_alive == Some(false), "{words} {is_alive:?}: {hint}");
+            }
+        }
     }
 
     #[test]
