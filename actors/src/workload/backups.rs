@@ -86,6 +86,26 @@ impl SchedulerHandler {
         }
     }
 
+    async fn request_first_backup(&self, workload: Name) {
+        match self.has_backups(&workload).await {
+            Ok(false) => self.propose(BackupAction::Request { workload: Some(workload) }).await,
+            Ok(true) => tracing::debug!(%workload, "the first backup waits for the night: earlier backups exist"),
+            Err(error) => tracing::warn!(%workload, reason = error.reason, "could not start the first backup"),
+        }
+    }
+
+    async fn has_backups(&self, workload: &Name) -> Result<bool, BackupError> {
+        let settings = self.settings().ok_or_else(|| BackupError::new(BackupCause::Other, "backups were disabled"))?;
+        self.workloads.control.fetch_keys().await;
+        let mut repository = self.workloads.cluster_repository(&settings, None)?;
+        repository.password = workload_password(&repository.password, workload);
+        repository.workload = Some(workload.clone());
+        match self.workloads.backup_store()?.snapshots(repository).await {
+            Err(error) if error.cause == BackupCause::Absent => Ok(false),
+            snapshots => Ok(!snapshots?.is_empty()),
+        }
+    }
+
     async fn back_up_cluster(&self) {
         let state = self.consensus.state();
         let Some(settings) = state.workloads.backups.settings.clone() else { return };
@@ -144,6 +164,10 @@ impl EffectHandler<Scheduler> for SchedulerHandler {
             Effect::BackUpCluster => me.spawn_in_trace(async move {
                 handler.back_up_cluster().await;
                 let _ = scheduler.send(Event::ClusterDone);
+            }),
+            Effect::RequestFirstBackup { workload } => me.spawn_in_trace(async move {
+                handler.request_first_backup(workload).await;
+                let _ = scheduler.send(Event::FirstRequestDone);
             }),
             Effect::WakeAfter { after } => me.set_timer_after(after, TIMER, Event::Timer),
         }

@@ -48,7 +48,14 @@ fn requested() -> BackupLog {
 }
 
 fn due_on(host: u64) -> Subject {
-    Subject { made: minute(0), host: Some(NodeId(host)), has_password: true, log: requested(), run: None }
+    Subject {
+        made: minute(0),
+        host: Some(NodeId(host)),
+        has_password: true,
+        log: requested(),
+        run: None,
+        is_proven: false,
+    }
 }
 
 fn running(standby: Option<NodeId>) -> Subject {
@@ -189,4 +196,25 @@ fn backup_times_out_after_a_minute_and_new_leader_restarts_the_timeout() {
     let [Effect::Propose { steps, .. }] = &effects[..] else { panic!("{effects:?}") };
     let step = &steps[&name("shop")];
     assert!(matches!(step, BackupStep::Ended { run: RUN, result: Err(error) } if error.cause == BackupCause::Data));
+}
+
+#[test]
+fn first_backup_is_requested_once_a_revision_is_proven() {
+    let new = || Subject { log: BackupLog::default(), is_proven: true, ..due_on(1) };
+    let first = |text| vec![Effect::RequestFirstBackup { workload: name(text) }];
+    for (subject, expected) in [
+        (new(), first("shop")),
+        (Subject { is_proven: false, ..new() }, vec![]),
+        (Subject { host: None, ..new() }, vec![]),
+        (Subject { log: succeeded(0), ..new() }, vec![]),
+    ] {
+        assert_eq!(Leader::new().on(state(vec![("shop", subject.clone())])), expected, "{subject:?}");
+    }
+
+    let mut leader = Leader::new();
+    assert_eq!(leader.on(state(vec![("a", new()), ("b", new())])), first("a"));
+    assert_eq!(leader.wait(20), []);
+    assert_eq!(leader.on(Event::FirstRequestDone), first("b"));
+    assert_eq!(leader.on(Event::FirstRequestDone), []);
+    assert_eq!(leader.wait(600), first("a"));
 }

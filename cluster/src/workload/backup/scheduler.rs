@@ -3,12 +3,15 @@
 //!
 //! Whether a backup is due depends only on the log and the time. A new leader therefore resumes where the previous one
 //! stopped, and a missed nightly backup runs immediately.
+//!
+//! A workload's first backup does not wait for the night. The scheduler requests it once a revision is proven.
 
 use core::time::Duration;
 use std::collections::{BTreeMap, BTreeSet};
 
 use postroad_core::{
     behavior::{Behavior, DeliveryClass, Turn},
+    codec::Since,
     collect::Collect as _,
     time::{MonotonicTime, WallTime},
 };
@@ -48,6 +51,12 @@ pub struct Scheduler {
     /// Nothing is started or proposed before this time.
     #[serde(rename = "rests_until")]
     paused_until: MonotonicTime,
+    /// The workload whose first backup is being requested.
+    #[serde(default, with = "Since::<6>")]
+    requesting_first: Option<Name>,
+    /// When the first backup of a workload may be requested again.
+    #[serde(default, with = "Since::<6>")]
+    first_retry_at: BTreeMap<Name, MonotonicTime>,
 }
 
 /// The part of the replicated state that the scheduler needs.
@@ -69,6 +78,17 @@ pub struct Subject {
     pub has_password: bool,
     pub log: BackupLog,
     pub run: Option<BackupRun>,
+    /// Whether the workload has a proven revision.
+    #[serde(default, with = "Since::<6>")]
+    pub is_proven: bool,
+}
+
+impl Subject {
+    fn awaits_first_backup(&self) -> bool {
+        let BackupLog { last, failure, requested, .. } = &self.log;
+        let has_begun = last.is_some() || failure.is_some() || requested.is_some() || self.run.is_some();
+        self.is_proven && self.host.is_some() && !has_begun
+    }
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -97,6 +117,8 @@ pub enum Event {
     /// [`Effect::BackUpCluster`] has ended, and its result was proposed.
     ClusterDone,
     Timer,
+    /// [`Effect::RequestFirstBackup`] has finished, whether or not it made a request.
+    FirstRequestDone,
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -115,6 +137,11 @@ pub enum Effect {
     WakeAfter {
         after: Duration,
     },
+    /// Request a backup of this workload, unless its repository already has backups. Those are from an earlier workload
+    /// with this name, and the operator may be about to restore the latest one.
+    RequestFirstBackup {
+        workload: Name,
+    },
 }
 
 impl Agreed {
@@ -131,6 +158,7 @@ impl Agreed {
                 has_password: backups.password.is_some(),
                 log: backups.log.as_of(time),
                 run: backups.run,
+                is_proven: record.history.last_proven().is_some(),
             };
             workloads.insert(name.clone(), subject);
         }
@@ -201,6 +229,7 @@ impl Behavior for Scheduler {
                 self.is_backing_up_cluster = false;
                 self.paused_until = turn.now.saturating_add(AFTER_PROPOSAL);
             }
+            Event::FirstRequestDone => self.requesting_first = None,
             Event::Timer => {}
         }
         if !self.is_leader || self.agreed.is_none() {
@@ -210,6 +239,7 @@ impl Behavior for Scheduler {
         let rest = self.paused_until.duration_since(turn.now);
         if rest.is_zero() {
             self.act(turn, effects);
+            self.request_first_backup(turn.now, effects);
         }
         if sets_timer {
             effects.push(Effect::WakeAfter { after: if rest.is_zero() { POLL_INTERVAL } else { rest } });
@@ -266,6 +296,20 @@ impl Scheduler {
         }
     }
 
+    /// Handles one workload at a time, because each request runs restic on the leader.
+    fn request_first_backup(&mut self, now: MonotonicTime, effects: &mut Vec<Effect>) {
+        let Some(agreed) = &self.agreed else { return };
+        self.first_retry_at.retain(|name, at| now < *at && agreed.workloads.contains_key(name));
+        if self.requesting_first.is_some() {
+            return;
+        }
+        let mut waiting = agreed.workloads.iter().filter(|(_, subject)| subject.awaits_first_backup());
+        let Some((name, _)) = waiting.find(|(name, _)| !self.first_retry_at.contains_key(*name)) else { return };
+        self.requesting_first = Some(name.clone());
+        self.first_retry_at.insert(name.clone(), now.saturating_add(BACKUP_RETRY_AFTER));
+        effects.push(Effect::RequestFirstBackup { workload: name.clone() });
+    }
+
     fn steps_of_runs(&self, now: MonotonicTime) -> BTreeMap<Name, BackupStep> {
         let mut steps = BTreeMap::new();
         for (name, heard) in &self.heard {
@@ -319,6 +363,7 @@ impl postroad_core::behavior::Event for Event {
             Self::ProposalDone => "proposal-done",
             Self::ClusterDone => "cluster-done",
             Self::Timer => "timer",
+            Self::FirstRequestDone => "first-request-done",
         }
     }
 
@@ -327,7 +372,7 @@ impl postroad_core::behavior::Event for Event {
             Self::LeadershipChanged { .. } => DeliveryClass::Latest { key: 0 },
             Self::StateChanged { .. } => DeliveryClass::Latest { key: u64::MAX },
             Self::Reported { from, .. } => DeliveryClass::Latest { key: from.0 },
-            Self::ProposalDone | Self::ClusterDone | Self::Timer => DeliveryClass::Internal,
+            Self::ProposalDone | Self::ClusterDone | Self::FirstRequestDone | Self::Timer => DeliveryClass::Internal,
         }
     }
 }

@@ -7,12 +7,13 @@ use postroad_cluster::{
         WorkloadAction,
         archivist::view::ErrandState,
         backup::{BackupAction, BackupCause, BackupLog, BackupTarget},
+        change::ReplicaOrder,
     },
 };
 use postroad_simulations::{
     clock::WORLD_BEGINS,
     data::{Harm, SimBackup},
-    owners::name,
+    owners::{self, name},
     world::{World, host},
 };
 use postroad_trust::SecretValue;
@@ -219,5 +220,29 @@ fn copies_continue_during_check_and_skipped_check_does_not_fail_backup() {
         shop.await_backup().await;
         let verification = shop.backup_log().verification;
         assert!(verification.skipped.is_some() && verification.passed.is_none(), "{verification:?}");
+    });
+}
+
+#[test]
+fn first_backup_follows_the_first_proven_revision_unless_earlier_backups_could_be_restored() {
+    run(|| async {
+        let mut shop = Shop::empty(5_590, Role::Relay).await;
+        // Only simulated workload hosts have restic, and the leader needs it to look into the repository.
+        shop.world.crash(AMS);
+        shop.world.run_workloads(AMS);
+        shop.world.start(AMS).await.unwrap();
+        shop.stays("the leader is re-elected", 15, |_| true).await;
+        shop.set_backups(LATE).await;
+        owners::add(&shop.world, owners::spec(&shop.world, &[A], false)).await.unwrap();
+        shop.until("the backup is requested", 180, |shop| shop.backup_log().requested.is_some()).await;
+        assert!(shop.record().history.last_proven().is_some());
+        shop.backs_up_from(A).await;
+
+        change(&shop.world, WorkloadAction::Order { name: name(), order: ReplicaOrder::Stop }).await;
+        shop.until("the workload stops", 60, |shop| shop.record().stopped.is_some()).await;
+        change(&shop.world, WorkloadAction::Remove { name: name(), is_vouched: false }).await;
+        owners::add(&shop.world, owners::spec(&shop.world, &[A], false)).await.unwrap();
+        shop.until("the new workload is proven", 180, |shop| shop.record().history.last_proven().is_some()).await;
+        shop.stays("the old backup stays the latest", 60, |shop| shop.backup_log() == BackupLog::default()).await;
     });
 }
