@@ -445,6 +445,7 @@ impl Component for Workloads {
             self.replicas.running().into_iter().filter(|name| self.is_unready(name)).collect_set();
         report.workloads.conditions = self.conditions(&report.workloads.placements);
         report.workloads.crash_loops = self.failures.crash_loops(self.node.now());
+        report.workloads.other_writers = self.replicas.other_writers();
         report.workloads.unlinked = self.routing.unlinked();
         report.workloads.trials = self.routing.answers.reports(self.node.now(), self.node.wall());
         let findings = self.replicas.findings();
@@ -490,6 +491,7 @@ impl Component for Workloads {
     fn problems(status: &Vec<WorkloadStatus>, input: &StatusInput<'_>, collector: &mut ProblemCollector<'_>) {
         problems::find(status, input.now, collector);
         problems::addresses::find(status, input, collector);
+        problems::data::find(status, input, collector);
         problems::find_crash_loops(status, input, collector);
         problems::mention_failovers(status, input, collector);
         problems::backups::find(status, status::cluster_backups(input).as_ref(), collector);

@@ -13,5 +13,6 @@ mod previous;
 mod promotions;
 mod repositories;
 mod restores;
+mod second_writers;
 mod shop;
 mod small_disks;

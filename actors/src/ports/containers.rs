@@ -4,7 +4,7 @@ use std::{sync::Arc, time::Duration};
 
 use postroad_cluster::{
     id::{Name, Version},
-    workload::{container::original::OriginalView, record::ProgramSpec},
+    workload::{container::original::OriginalView, record::ProgramSpec, view::OtherWriter},
 };
 use postroad_transport::network::{Pending, TcpStream};
 
@@ -85,6 +85,11 @@ pub trait ContainerHandle: Send + Sync {
 
     /// Tells a rediscovered replica which program it runs, and therefore which service has the port.
     fn set_program(&self, program: &ProgramSpec);
+
+    /// The containers outside the workload that mount its data for writing.
+    fn other_writers(&self) -> Vec<OtherWriter> {
+        Vec::new()
+    }
 
     /// Whether the engine is still in the middle of starting the containers. No other worker could finish that start.
     fn is_launching(&self) -> bool {

@@ -2,6 +2,7 @@
 
 pub(super) mod addresses;
 pub(super) mod backups;
+pub(super) mod data;
 mod standby;
 
 use postroad_api::{format, status::workload::verdict::Reason};

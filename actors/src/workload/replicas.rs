@@ -81,6 +81,7 @@ mod gate;
 mod notes;
 mod one_offs;
 mod open;
+mod other_writers;
 mod ports;
 mod project;
 mod running;

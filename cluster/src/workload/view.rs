@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 pub use self::kill::KillReason;
 pub use self::{
     kill::KILLED,
-    report::{ClosedIngress, PlacementReport, ReplicaReport, RunningReport, VoteReport, WorkloadReport},
+    report::{ClosedIngress, OtherWriter, PlacementReport, ReplicaReport, RunningReport, VoteReport, WorkloadReport},
 };
 pub use super::capacity::{Amount, Capacity, ReplicaUsage};
 use super::{

@@ -236,3 +236,27 @@ fn unusable_repository_reports_cause_and_replica_keeps_running() {
     fs::write(&env.storage.key_file, "another key of more than thirty-two characters\n").unwrap();
     hosts.cli(0, &env.storage.set_line()).failed(3, "BACKUP_REPOSITORY");
 }
+
+#[test]
+fn data_is_reported_as_a_single_copy_until_its_first_backup_which_needs_no_command() {
+    let Some(fleet) = DataHosts::start_with(1) else { return };
+    let hosts = fleet.hosts();
+    let Some(storage) = Storage::directory(hosts) else { return };
+    let run = fleet.program("app", APP);
+    let data = fleet.create_data(0);
+    let add = |name: &str| {
+        fs::create_dir(data.join(name)).unwrap();
+        fs::write(data.join(name).join("ledger"), name).unwrap();
+        let options = "--on ams-1 --user root --prove-after 1";
+        hosts.cli(0, &format!("workload add {name} --run {run} --data-in {DATA}/{name} {options}")).done();
+    };
+    add("old");
+    let status = hosts.cli(0, "status").done();
+    let single_copy = problem(&status, "WORKLOAD_DATA_SINGLE_COPY").unwrap_or_else(|| panic!("{status}"));
+    assert_eq!(single_copy["severity"], "at-risk");
+
+    hosts.cli(0, &storage.set_line()).done();
+    add("new");
+    hosts.until(0, "workload show new", |shown| shown["status"]["backup"]["last"].is_object());
+    assert_eq!(problem(&hosts.cli(0, "status").done(), "WORKLOAD_DATA_SINGLE_COPY"), None);
+}

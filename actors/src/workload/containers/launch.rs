@@ -8,7 +8,7 @@ use std::{convert::Infallible, sync::Arc, time::Duration};
 
 use postroad_cluster::{id::Name, workload::record::ProgramSpec};
 
-use super::{observer::Observer, replica_state::State};
+use super::{foreign::Guard, observer::Observer, replica_state::State};
 use crate::ports::{
     driver::ContainerSetup,
     engine::{Container, ContainerPlan, ContainerState, EngineError, EngineErrorKind, Gate},
@@ -114,6 +114,8 @@ impl Launch<'_, '_> {
         let host = self.observer.host;
         let replica = self.observer.replica;
         host.engine.create(Arc::clone(&self.plan), replica.id.epoch, self.gate.clone()).await?;
+        // The guard recognizes a duplicate by comparing it with the new container, so this must follow the creation.
+        Guard::new(host, replica, Vec::new()).check().await?;
         replica.change(State::launch);
         replica.network.expect(&self.gate);
         let starting = host.engine.start(Arc::clone(&self.plan), replica.id.epoch, self.gate.clone());

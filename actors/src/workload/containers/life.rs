@@ -25,6 +25,7 @@ use postroad_core::time::MonotonicTime;
 
 use super::{
     ending::{abort, close, failed, report_end, stopped},
+    foreign::Guard,
     host::Host,
     launch::{self, Launch},
     observer::Observer,
@@ -119,7 +120,7 @@ pub(super) async fn resume(host: Arc<Host>, replica: Arc<Replica>, found: FoundF
             keeper.order(Order::Kill);
         }
     };
-    let end = until_ended(&*keeper, resuming).await;
+    let end = guard_until_ended(host, replica, &*keeper, resuming).await;
     close(observer, end, None).await;
 }
 
@@ -164,7 +165,7 @@ async fn run_containers(
             Err(refusal) => given_up = abort(host, replica, keeper, refusal),
         }
     };
-    let end = until_ended(keeper, launching).await;
+    let end = guard_until_ended(host, replica, keeper, launching).await;
     close(observer, end, given_up).await;
 }
 
@@ -187,7 +188,7 @@ async fn take_over(
     } else {
         keeper.order(Order::Stop);
     }
-    let mut end = keeper.ended().await;
+    let mut end = guard_until_ended(host, replica, keeper, async {}).await;
     if !is_whole {
         let reason = "a part of the original had stopped before its takeover, so a clone replaces it".to_owned();
         end.cause = Cause::Kept;
@@ -221,4 +222,18 @@ async fn until_ended(keeper: &dyn FenceHandle, work: impl Future<Output = ()>) -
         end = keeper.ended() => end,
         never = work => match never {},
     }
+}
+
+/// Like [`until_ended`], and then guards the data of a single container. A project's loop has its own guard.
+async fn guard_until_ended(
+    host: &Host,
+    replica: &Replica,
+    keeper: &dyn FenceHandle,
+    work: impl Future<Output = ()>,
+) -> ReplicaEnd {
+    let guarded = async {
+        work.await;
+        match Guard::new(host, replica, Vec::new()).watch().await {}
+    };
+    until_ended(keeper, guarded).await
 }

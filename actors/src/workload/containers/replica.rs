@@ -14,6 +14,7 @@ use postroad_cluster::workload::{
     lease::keeper::{Order, Shortened},
     record::ProgramSpec,
     settings::ProcessSignal,
+    view::OtherWriter,
 };
 use postroad_core::time::{Clock, MonotonicTime};
 use postroad_runtime::locks::lock;
@@ -321,7 +322,14 @@ impl ContainerHandle for Replica {
     }
 
     fn set_program(&self, program: &ProgramSpec) {
-        self.state().main_service = program.containers.as_ref().map_or_default(|spec| spec.service.clone());
+        self.change(|state| {
+            state.main_service = program.containers.as_ref().map_or_default(|spec| spec.service.clone());
+            state.program = Some(program.clone());
+        });
+    }
+
+    fn other_writers(&self) -> Vec<OtherWriter> {
+        self.state().other_writers.clone()
     }
 
     fn is_launching(&self) -> bool {

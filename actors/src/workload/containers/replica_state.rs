@@ -12,7 +12,11 @@
 
 use std::{mem::discriminant, sync::Arc};
 
-use postroad_cluster::workload::lease::keeper::{Deadline, Order};
+use postroad_cluster::workload::{
+    lease::keeper::{Deadline, Order},
+    record::ProgramSpec,
+    view::OtherWriter,
+};
 
 use super::{project_state::Project, services::Choice};
 use crate::ports::{
@@ -36,6 +40,10 @@ pub(super) struct State {
     pub(super) is_detached: bool,
     /// The service that has the workload's port.
     pub(super) main_service: String,
+    /// What the replica runs. A rediscovered replica does not know this until the node has told it.
+    pub(super) program: Option<ProgramSpec>,
+    /// The containers outside the workload that mount its data for writing.
+    pub(super) other_writers: Vec<OtherWriter>,
     /// Its containers as the engine last described them. There are none before the phase `Started`.
     pub(super) containers: Vec<Container>,
     /// Why the engine has not started the replica yet.

@@ -120,6 +120,24 @@ pub struct WorkloadReport {
     /// Whether the node runs as root, and with it every process workload that has no user. `None` if it is unknown.
     #[serde(default, with = "Since::<6>")]
     pub is_root: Option<bool>,
+    /// For each workload, some of the containers outside it that mount its data for writing.
+    #[serde(default, with = "Since::<6>")]
+    pub other_writers: BTreeMap<Name, Vec<OtherWriter>>,
+}
+
+/// A container that is not part of a workload, but mounts the workload's data for writing.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct OtherWriter {
+    pub container: String,
+    /// Whether it has the same command line as the workload's own container. The node stops such a container.
+    pub is_duplicate: bool,
+}
+
+impl OtherWriter {
+    /// The most containers that are reported for one workload, which keeps reports small.
+    pub const REPORTED_MAX: usize = 4;
+    /// The longest reported name. Compose's names are much shorter.
+    pub const NAME_BYTES_MAX: usize = 128;
 }
 
 /// Why a node accepts no connections for a workload.

@@ -14,9 +14,12 @@ pub const OWNER: &str = "postroad.owner";
 pub const WORKLOAD: &str = "postroad.workload";
 pub const EPOCH: &str = "postroad.epoch";
 
-/// Set to `true` on the container that protects this host's volumes from pruning. That container is not part of a
-/// replica.
+/// Marks a placeholder container, which is not part of a replica. The value is `true` on the container that protects
+/// this host's volumes from pruning.
 pub(super) const HOLDER: &str = "postroad.holder";
+
+/// The workload for which a placeholder container reserves its name.
+pub(super) const RESERVED_FOR: &str = "postroad.reserved-for";
 
 /// Set to `true` on a container that is expected to exit while the rest of its project keeps running.
 pub const ONE_OFF: &str = "postroad.one-off";

@@ -4,6 +4,8 @@
 //! - `naming`: chooses the names of the project and its containers
 //! - `networks`: manages the project's own networks
 //! - `foreign`: finds the containers that someone else created for the project, and blocks them from starting
+//! - `writers`: finds the other containers that mount a workload's data for writing
+//! - `reservations`: reserves the container names under which Compose would start a second instance on the data
 //! - `exits`: determines why a container exited
 //! - `removal`: waits until a removed project's containers and networks are gone
 //! - `outdated`: finds the networks and volumes that exist with other settings
@@ -19,3 +21,5 @@ mod networks;
 pub(super) mod notes;
 pub(super) mod outdated;
 pub(super) mod removal;
+pub(super) mod reservations;
+pub(super) mod writers;

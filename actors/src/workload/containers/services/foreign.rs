@@ -98,7 +98,7 @@ impl Foreign {
 impl Services {
     pub(in super::super) fn foreign_query(&self, plan: Arc<ContainerPlan>) -> ForeignQuery {
         let one_offs = self.all.iter().filter(|service| service.is_one_off).map(|service| service.name.clone());
-        ForeignQuery { plan, project: self.project_name.clone(), one_offs: one_offs.collect_set() }
+        ForeignQuery { plan, is_project: true, project: self.project_name.clone(), one_offs: one_offs.collect_set() }
     }
 
     /// Processes the engine's list of foreign containers, and returns whether it has changed.

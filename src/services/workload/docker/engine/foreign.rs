@@ -1,22 +1,31 @@
-//! The engine operations on foreign containers: those that someone other than a node created for a project's services.
+//! The engine operations on foreign containers: those that someone else created for a project's services, or on a
+//! workload's data.
 
-use std::collections::BTreeSet;
+use std::{collections::BTreeSet, path::PathBuf};
 
 use postroad_actors::ports::{
-    engine::{Engine as _, EngineError, EngineFuture, ReplicaId},
-    foreign::{ForeignContainer, ForeignEngine, ForeignQuery, ForeignState},
+    engine::{ContainerPlan, Engine as _, EngineError, EngineFuture, ReplicaId},
+    foreign::{
+        ForeignContainer, ForeignEngine, ForeignList, ForeignQuery, ForeignRole, ForeignState, ReservationChanges,
+    },
 };
 use postroad_cluster::{
     id::Name,
     workload::{container::mount::MountKind, record::ProgramSpec},
 };
+use serde_json::Value;
+use tokio::task::spawn_blocking;
 
 use super::{Shared, SystemEngine};
 use crate::workload::docker::{
     client::escaped,
+    fence::original_groups,
     inspect::{self, NETWORKS, items, text},
     mounts::users::is_live,
-    project::foreign,
+    project::{
+        foreign, reservations,
+        writers::{Containers, DataWriter},
+    },
 };
 
 impl SystemEngine {
@@ -39,6 +48,30 @@ impl SystemEngine {
 }
 
 impl Shared {
+    /// Finds the containers in `all` that are outside the workload and mount its data for writing.
+    async fn data_writers<'a>(
+        &self,
+        all: &'a [Value],
+        plan: &ContainerPlan,
+    ) -> Result<Vec<DataWriter<'a>>, EngineError> {
+        if plan.program.data_roots().is_empty() {
+            return Ok(Vec::new());
+        }
+        // A rediscovered replica does not know the adopted containers, but the names of their cgroups contain their IDs.
+        let node = self.mounts.parent().map_or_default(PathBuf::from);
+        let workload = plan.workload.clone();
+        let groups = spawn_blocking(move || original_groups(&node, &workload)).await.map_err(|lost| lost.to_string());
+        let groups = groups.flatten().map_err(EngineError::unavailable)?;
+        let is_adopted = |id: &str| {
+            let mut recorded = plan.original.iter().flat_map(|original| &original.containers);
+            recorded.any(|original| original.id == id)
+                || groups.iter().any(|group| group.to_string_lossy().contains(id))
+        };
+        let mut containers = Containers::new(all, &self.names, plan, is_adopted);
+        containers.locate_bound_volumes(&self.client).await;
+        Ok(containers.writers())
+    }
+
     /// Removes a replica's networks. A project network is kept while an unmanaged container is attached to it.
     pub(super) async fn remove_networks(&self, replica: &ReplicaId) -> Result<(), EngineError> {
         for id in inspect::list_for_replica(&self.client, &self.names, NETWORKS, replica).await? {
@@ -56,10 +89,36 @@ impl Shared {
 }
 
 impl ForeignEngine for SystemEngine {
-    fn list(&self, query: ForeignQuery) -> EngineFuture<Vec<ForeignContainer>> {
+    fn list(&self, query: ForeignQuery) -> EngineFuture<ForeignList> {
         self.with(|shared| async move {
+            let Shared { client, names, mounts, .. } = &*shared;
+            let plan = &*query.plan;
             let is_podman = shared.cached_info().await?.is_podman;
-            foreign::list(&shared.client, &shared.names, &query, is_podman).await
+            let wanted = reservations::wanted(plan, mounts, is_podman);
+            let all = foreign::list_all(client).await?;
+            let all = items(&all);
+            let writers = shared.data_writers(all, plan).await?;
+            Ok(ForeignList {
+                containers: foreign::describe(client, all, &writers, names, &query, is_podman).await?,
+                reservations: reservations::changes(all, names, &plan.workload, &wanted),
+            })
+        })
+    }
+
+    fn kill(&self, container: String) -> EngineFuture<()> {
+        self.with(|shared| async move { shared.post_action(&container, "kill", &Value::Null).await })
+    }
+
+    fn change_reservations(&self, workload: Name, changes: ReservationChanges) -> EngineFuture<()> {
+        self.with(|shared| async move {
+            let Shared { client, names, images, .. } = &*shared;
+            for name in &changes.missing {
+                reservations::reserve(client, names, &workload, name, &images.empty().await?).await?;
+            }
+            for placeholder in &changes.outdated {
+                reservations::release(client, placeholder).await?;
+            }
+            Ok(())
         })
     }
 
@@ -71,8 +130,8 @@ impl ForeignEngine for SystemEngine {
                 foreign::block(client, &shared.names.block(&workload), &container.id).await?;
                 return Ok(ForeignState::Blocked);
             }
-            if container.is_adopted {
-                return Err(EngineError::refused("an adopted container is never removed"));
+            if container.is_adopted || container.role != ForeignRole::Member {
+                return Err(EngineError::refused("only a replacement that Compose created is ever removed"));
             }
             Ok(ForeignState::Removed { image: foreign::save_and_remove(client, &container.id).await? })
         })
@@ -90,7 +149,7 @@ impl ForeignEngine for SystemEngine {
             for (id, network) in foreign::releasable(items(&all), &shared.names, &kept) {
                 foreign::unblock(&shared.client, network, id).await?;
             }
-            Ok(())
+            reservations::release_others(&shared.client, &shared.names, &kept).await
         })
     }
 }

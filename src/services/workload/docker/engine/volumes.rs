@@ -1,12 +1,12 @@
 //! Decides when to renew or remove the holder, the container that protects this host's volumes from pruning.
 
-use std::{fs, path::Path};
+use std::{collections::BTreeSet, fs, path::Path};
 
 use postroad_actors::ports::engine::EngineError;
 use postroad_cluster::workload::preparer::VolumeClaims;
 
 use super::{DIRECTORY, OWNER_FILE, Shared, SystemEngine};
-use crate::workload::docker::{client::Client, mounts::holder::Holders, names::Names};
+use crate::workload::docker::{client::Client, mounts::holder::Holders, names::Names, project::reservations};
 
 impl Shared {
     /// Protects the volumes that this host's workloads need according to a new cluster snapshot.
@@ -49,6 +49,7 @@ impl SystemEngine {
         let client = Client::new(socket.to_owned());
         let names = Names::new(owner);
         let holders = Holders { client: &client, names: &names };
-        holders.remove_all().await
+        holders.remove_all().await?;
+        reservations::release_others(&client, &names, &BTreeSet::new()).await
     }
 }

@@ -128,7 +128,7 @@ impl Holders<'_> {
         let mut holders = Vec::new();
         for container in items(&listed) {
             let labels = &container["Labels"];
-            let is_holder = labels[HOLDER].is_string() || labels[VOLUMES_OF].is_string();
+            let is_holder = labels[HOLDER] == "true" || labels[VOLUMES_OF].is_string();
             if is_holder && labels[OWNER] == self.names.owner() {
                 holders.push(Listed {
                     id: text(&container["Id"]).to_owned(),

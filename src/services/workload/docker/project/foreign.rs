@@ -9,7 +9,7 @@ use std::{collections::BTreeSet, time::Duration};
 
 use postroad_actors::ports::{
     engine::{ContainerPlan, EngineError},
-    foreign::{ForeignContainer, ForeignQuery, ForeignState},
+    foreign::{ForeignContainer, ForeignQuery, ForeignRole, ForeignState},
 };
 use postroad_cluster::{
     id::Name,
@@ -20,9 +20,12 @@ use postroad_cluster::{
 };
 use serde_json::{Value, json};
 
-use super::naming::{desired_project, listed_name};
+use super::{
+    naming::{desired_project, listed_name},
+    writers::DataWriter,
+};
 use crate::workload::docker::{
-    client::{Client, Request, escaped, filters},
+    client::{Client, Request, escaped},
     definition::{
         contents::{Contents, members},
         create::find,
@@ -38,9 +41,9 @@ const SAVED: &str = "postroad-saved";
 /// How long the engine may take to save the files that a container wrote outside its volumes.
 const SAVE_TIMEOUT: Duration = Duration::from_mins(2);
 
-/// Lists all containers that have a Compose project label, newest first.
+/// Lists all containers, newest first.
 pub(crate) async fn list_all(client: &Client) -> Result<Value, EngineError> {
-    client.get(&format!("/containers/json?all=1&{}", filters(&[("label", COMPOSE_PROJECT)]))).await
+    client.get("/containers/json?all=1").await
 }
 
 /// Returns whether a foreign container is attached to the network with this ID. The engine allows removing a network
@@ -51,7 +54,7 @@ pub(crate) async fn uses_network(client: &Client, id: &str) -> Result<bool, Engi
     Ok(items(&list_all(client).await?).iter().any(|listed| is_foreign(listed) && is_attached(listed)))
 }
 
-fn label<'a>(listed: &'a Value, key: &str) -> &'a str {
+pub(super) fn label<'a>(listed: &'a Value, key: &str) -> &'a str {
     text(&listed["Labels"][key])
 }
 
@@ -62,6 +65,10 @@ pub(crate) fn is_foreign(listed: &Value) -> bool {
 
 pub(crate) fn is_stopped(listed: &Value) -> bool {
     ["created", "configured", "exited", "stopped"].contains(&text(&listed["State"]))
+}
+
+pub(super) fn is_gone(listed: &Value) -> bool {
+    ["removing", "dead"].contains(&text(&listed["State"]))
 }
 
 fn networks(container: &Value) -> impl Iterator<Item = &String> {
@@ -130,41 +137,59 @@ fn select<'a>(all: &'a [Value], names: &Names, query: &ForeignQuery) -> Vec<(&'a
         let has_clone =
             own().any(|own| label(own, COMPOSE_SERVICE) == service && label(own, COMPOSE_PROJECT) == project);
         let is_in_use = had_finished && !has_clone;
-        let is_gone = ["removing", "dead"].contains(&text(&listed["State"]));
-        if is_planned && is_same_project && !is_in_use && !is_gone {
+        if is_planned && is_same_project && !is_in_use && !is_gone(listed) {
             selected.push((listed, had_finished || recorded().any(|original| listed["Id"] == original.id.as_str())));
         }
     }
     selected
 }
 
-pub(crate) async fn list(
+/// Describes the members of the project, followed by the other `writers` of its data. `all` is all containers.
+pub(crate) async fn describe(
     client: &Client,
+    all: &[Value],
+    writers: &[DataWriter<'_>],
     names: &Names,
     query: &ForeignQuery,
     is_podman: bool,
 ) -> Result<Vec<ForeignContainer>, EngineError> {
-    let all = list_all(client).await?;
+    let members = if query.is_project { select(all, names, query) } else { Vec::new() };
+    let mut selected: Vec<_> =
+        members.iter().map(|(listed, is_adopted)| (*listed, ForeignRole::Member, *is_adopted)).collect();
+    for writer in writers {
+        if members.iter().all(|(member, _)| member["Id"] != writer.listed["Id"]) {
+            selected.push((writer.listed, writer.role, false));
+        }
+    }
     let mut found = Vec::new();
-    for (listed, is_adopted) in select(items(&all), names, query) {
+    for (listed, role, is_adopted) in selected {
         let id = text(&listed["Id"]);
+        let may_remove = role == ForeignRole::Member && !is_adopted;
         let mut has_failed_start = false;
         let state = if !is_stopped(listed) {
             ForeignState::Running
         } else if is_blocked(listed) {
-            let inspected = find(client, &format!("/containers/{}/json", escaped(id))).await?.unwrap_or_default();
-            has_failed_start = text(&inspected["State"]["Error"]).contains(BLOCK);
+            if role == ForeignRole::Member {
+                let inspected = find(client, &format!("/containers/{}/json", escaped(id))).await?.unwrap_or_default();
+                has_failed_start = text(&inspected["State"]["Error"]).contains(BLOCK);
+            }
             ForeignState::Blocked
-        } else if is_adopted && !can_block(listed, is_podman) {
-            // This container cannot be blocked, and must not be removed because it was adopted. Stopping it is all that
-            // the node can do, so report it as blocked.
+        } else if !may_remove && !can_block(listed, is_podman) {
+            // Stopping this container is all that the node can do, so report it as blocked.
             ForeignState::Blocked
         } else {
             ForeignState::Stopped
         };
-        let name = listed_name(listed).to_owned();
-        let service = label(listed, COMPOSE_SERVICE).to_owned();
-        found.push(ForeignContainer { id: id.to_owned(), name, service, state, is_adopted, has_failed_start });
+        found.push(ForeignContainer {
+            id: id.to_owned(),
+            name: listed_name(listed).to_owned(),
+            service: label(listed, COMPOSE_SERVICE).to_owned(),
+            role,
+            state,
+            has_running_owner: writers.iter().any(|writer| writer.listed["Id"] == id && writer.has_running_owner),
+            is_adopted,
+            has_failed_start,
+        });
     }
     Ok(found)
 }
@@ -202,18 +227,18 @@ pub(crate) async fn unblock(client: &Client, network: &str, id: &str) -> Result<
 }
 
 /// Selects the containers to unblock for workloads that are not in `kept`, each with the network that blocks it. A
-/// container stays blocked if another unblocked container has the same service and number, because Compose would start
-/// both.
+/// Compose container stays blocked if another unblocked container has the same service and number, because Compose
+/// would start both.
 pub(crate) fn releasable<'a>(all: &'a [Value], names: &Names, kept: &BTreeSet<Name>) -> Vec<(&'a str, &'a str)> {
     let slot = |listed: &'a Value| [COMPOSE_PROJECT, COMPOSE_SERVICE, COMPOSE_NUMBER].map(|key| label(listed, key));
-    let foreign = || all.iter().filter(|listed| is_foreign(listed));
-    let mut taken: BTreeSet<_> = foreign().filter(|listed| !is_blocked(listed)).map(slot).collect();
+    let mut taken: BTreeSet<_> =
+        all.iter().filter(|listed| is_foreign(listed) && !is_blocked(listed)).map(slot).collect();
     let mut due = Vec::new();
-    for listed in foreign() {
+    for listed in all {
         let is_released =
             |network: &&String| names.blocked_for(network).is_some_and(|workload| !kept.contains(&workload));
         if let Some(network) = networks(listed).find(is_released)
-            && taken.insert(slot(listed))
+            && (!is_foreign(listed) || taken.insert(slot(listed)))
         {
             due.push((text(&listed["Id"]), network.as_str()));
         }
@@ -280,7 +305,12 @@ mod tests {
             };
             plan.original =
                 is_adopted.then(|| Original { node: NodeId(1), name: "shop".to_owned(), containers: vec![db] });
-            let query = ForeignQuery { plan: Arc::new(plan), project: None, one_offs: ["migrate".to_owned()].into() };
+            let query = ForeignQuery {
+                plan: Arc::new(plan),
+                is_project: true,
+                project: None,
+                one_offs: ["migrate".to_owned()].into(),
+            };
             let containers: Vec<Value> = all.split(',').map(listed).collect();
             let found: Vec<String> = select(&containers, &Names::new("owner".to_owned()), &query)
                 .into_iter()

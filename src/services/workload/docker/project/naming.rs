@@ -17,7 +17,7 @@ use crate::workload::docker::{
         setup::Setup,
     },
     inspect::{SHORT_ID, is_in_project, items, text},
-    names::{COMPOSE_SERVICE, Names, OWNER, WORKLOAD, is_blocked},
+    names::{COMPOSE_SERVICE, Names, OWNER, RESERVED_FOR, WORKLOAD, is_blocked},
 };
 
 pub(super) struct Naming {
@@ -126,7 +126,8 @@ pub(crate) async fn take_name(client: &Client, plan: &ContainerPlan, container: 
         Some(holder) if is_stopped_original(plan, holder) && holder_of(&as_original).is_none() => {
             rename(client, text(&holder["Id"]), &as_original).await?;
         }
-        Some(holder) if is_blocked(holder) => {
+        // Do not remove a placeholder here. Its workload would notice that, and reserve the name again.
+        Some(holder) if is_blocked(holder) || holder["Labels"][RESERVED_FOR].is_string() => {
             let id = text(&holder["Id"]);
             rename(client, id, &format!("{desired}.blocked-{}", id.get(..SHORT_ID).unwrap_or(id))).await?;
         }

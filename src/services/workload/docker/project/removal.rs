@@ -7,7 +7,7 @@ use postroad_actors::ports::engine::EngineError;
 use postroad_cluster::id::Name;
 use tokio::time::{Instant, sleep};
 
-use super::{foreign, networks};
+use super::{foreign, networks, reservations};
 use crate::workload::docker::{
     client::Client,
     inspect::{CONTAINERS, NETWORKS, items, owned},
@@ -46,6 +46,9 @@ async fn is_pending(client: &Client, names: &Names, workload: &Name) -> Result<b
         }
     }
     let all = foreign::list_all(client).await?;
+    if items(&all).iter().any(|listed| reservations::reserved_for(listed, names) == Some(workload.as_str())) {
+        return Ok(true);
+    }
     let blocked = foreign::releasable(items(&all), names, &BTreeSet::new());
     Ok(blocked.iter().any(|(_, network)| names.blocked_for(network).as_ref() == Some(workload)))
 }

@@ -12,7 +12,7 @@ impl Bench {
             service: "db".to_owned(),
             state,
             has_failed_start,
-            is_adopted: false,
+            ..ForeignContainer::default()
         };
         self.services.note_foreign(self.now(), state.map(container).as_slice());
         self
