@@ -75,9 +75,9 @@ mod thawer;
 use std::{ffi::OsString, process::ExitCode};
 
 use self::process::KEEPER;
-pub use self::process::OWN_PROGRAM;
 #[doc(hidden)]
 pub use self::restic::{index_rebuild_arguments, parse_snapshots, repository_with_login, suggests_damaged_index};
+pub use self::{data::sqlite::expected_journal, process::OWN_PROGRAM};
 pub use crate::deprecated::in_workload::*;
 
 /// Runs a keeper or a replica's first process, if this process was started as one. They bypass the command line parser,

@@ -37,6 +37,12 @@ pub trait DataHost: Send + Sync + fmt::Debug + 'static {
     /// belongs to the system or the node.
     fn open_directory(&self, wanted: DataRequest, directory: String) -> Pending<Result<Arc<dyn Files>, Error>>;
 
+    /// Redirects the links and settings in a restored directory that lead back to the live data, so that a database can
+    /// be started on the restored files.
+    fn isolate_directory(&self, _wanted: DataRequest, _directory: String) -> Pending<Result<(), Error>> {
+        Box::pin(std::future::ready(Ok(())))
+    }
+
     /// Deletes what a backup or restore left in the workload's scratch directory.
     fn clear_scratch(&self, workload: Name) -> Pending<Result<(), Error>>;
 
@@ -57,6 +63,11 @@ pub trait DataHost: Send + Sync + fmt::Debug + 'static {
     #[doc(hidden)]
     fn uncopied_journals(&self, _wanted: DataRequest) -> Pending<Vec<StrayLink>> {
         Box::pin(std::future::ready(Vec::new()))
+    }
+
+    /// The journal of each of these paths that is a single-file database.
+    fn journals(&self, _paths: Vec<String>) -> Pending<Result<Vec<StrayLink>, String>> {
+        Box::pin(std::future::ready(Ok(Vec::new())))
     }
 
     /// Fails if the stopped workload left files outside its data that would undo a restore.

@@ -8,7 +8,6 @@
 //!
 //! After a crash the mark is still set, and [`undo_restore`] writes the held copy back.
 
-mod relink;
 mod rewrite;
 mod standby;
 
@@ -57,7 +56,6 @@ pub struct Restore {
     current: Shared<Index>,
     desired: Shared<Index>,
     download: Option<Arc<dyn Files>>,
-    has_relative_links: bool,
 }
 
 impl Restore {
@@ -65,26 +63,12 @@ impl Restore {
         let work = site.work(files);
         work.idle().await;
         let vault = Shared::new(work.run(Vault::load).await?);
-        Ok(Self {
-            site: site.share(),
-            vault,
-            current: Shared::default(),
-            desired: Shared::default(),
-            download: None,
-            has_relative_links: false,
-        })
+        Ok(Self { site: site.share(), vault, current: Shared::default(), desired: Shared::default(), download: None })
     }
 
     /// Lets the vault use another disk if the copier's directory is too small. Release 0.4.0 cannot read it there.
     pub fn allow_other_disks(&mut self) {
         self.vault.lock().may_overflow = true;
-    }
-
-    /// Makes [`Self::write_elsewhere`] write each absolute link into the data as a relative link. The roots must be
-    /// named after their original paths, and be written to the same paths below another directory.
-    #[doc(hidden)]
-    pub const fn make_links_relative(&mut self) {
-        self.has_relative_links = true;
     }
 
     /// Saves the current files while the workload is running, so that little is left to read after it has stopped.
@@ -185,12 +169,9 @@ impl Restore {
     /// Writes the restore point to other roots, which must be missing or empty.
     pub async fn write_elsewhere(self, files: &Arc<dyn Files>) -> Result<(), Error> {
         let work = self.site.work(files).elsewhere();
-        let Self { desired, download, has_relative_links, .. } = self;
+        let Self { desired, download, .. } = self;
         let written = work.on(&self.vault, move |vault, disk| {
             let mut desired = desired.lock();
-            if has_relative_links {
-                relink::make_relative(&mut desired, disk.files.roots());
-            }
             let roots = roots_in(&desired, disk);
             room::check(disk, roots.iter().map(|root| (Root::Data(*root), desired.stored_bytes(*root))))?;
             let origin = download.as_deref().map_or(Origin::Vault(vault), Origin::Download);

@@ -198,7 +198,7 @@ codes! {
     /// The workload is not stopped, or one of its replicas may still be running.
     AVAILABILITY_NOT_STOPPED: Refused,
     /// The workload has data, so it must run as a single replica on the node that owns the data. Also returned if the
-    /// source of a mount is missing.
+    /// source of a mount is missing, or if a change would lose the journal of a single-file database.
     AVAILABILITY_HAS_MOUNTS: Refused,
     /// The workload uses a device on its node, so it must run as a single replica on that node.
     AVAILABILITY_HAS_DEVICES: Refused,

@@ -182,6 +182,13 @@ impl ApiState {
                 let failed = |why| storage_failed(EngineError::refused(why));
                 Box::pin(async move { measuring.await.map(|measured| json!(measured)).map_err(failed) })
             }
+            Task::Storage(StorageTask::Journals { paths }) => {
+                let finding = workloads.data_host().map(|host| host.journals(paths));
+                Box::pin(async move {
+                    let Some(finding) = finding else { return Ok(json!([])) };
+                    finding.await.map(|found| json!(found)).map_err(|why| storage_failed(EngineError::refused(why)))
+                })
+            }
             Task::Storage(task) => {
                 let failed = if matches!(task, StorageTask::Pull { .. }) { not_pinned } else { storage_failed };
                 let working = engine?.storage(task);

@@ -386,6 +386,7 @@ pub(super) fn adopt(
     draft.warn_of_default_mode(flags);
     draft.original = Some(found.original());
     mounts::resolve(context, &mut draft, None, None)?;
+    super::data::journals::check(&client, &mut draft, None)?;
     draft.settle_failover(flags, None);
     super::check::forwarded::warn(&context.client()?, &mut draft, None)?;
     mounts::create_sources(context, &mut draft, true)?;

@@ -3,6 +3,7 @@
 
 pub(super) mod fencing;
 pub(super) mod follow;
+pub(super) mod journals;
 pub(super) mod kept;
 pub(super) mod measure;
 pub(super) mod promote;

@@ -130,6 +130,7 @@ pub(super) fn resolve(
         outdated::check_networks(&client, draft, before)?;
         outdated::warn_of_volumes(&client, draft, before, &volume_options);
     }
+    super::data::journals::check(&client, draft, before)?;
     draft.settle_failover(flags, before);
     resolve_loopback(&client, draft, before)?;
     draft.warnings.extend(secrets::newly_shared_warning(&draft.name, &draft.spec, before));

@@ -193,7 +193,10 @@ fn volatile_losses(status: &WorkloadStatus, point: &Moment) -> Vec<String> {
     if point.kind == MomentKind::BeforeRestore {
         return Vec::new();
     }
-    status.volatile_data().into_iter().map(StrayLinkStatus::summary).collect()
+    let in_copy = status.data.iter().flat_map(|data| &data.stray_links);
+    let in_backup = status.backup.iter().flat_map(|backup| &backup.stray_links);
+    let journal = in_copy.chain(in_backup).find(|link| link.is_journal());
+    status.volatile_data().into_iter().chain(journal).map(StrayLinkStatus::summary).collect()
 }
 
 /// Returns a workload's status, and the host that restores its data or images.

@@ -11,18 +11,20 @@
 //! - `staging`: chooses a disk with enough space for those files
 //! - `overflow`: stores the copier's packs on another disk
 //! - `directory`: restores into a separate directory
+//! - `isolation`: keeps the files in that directory from leading back to the live data
 //! - `layout`: the paths of the roots in such a directory, and in a staging copy
 //! - `backups`: the port to restic
 
 mod backups;
 mod directory;
 mod fitness;
+mod isolation;
 mod layout;
 mod measure;
 mod overflow;
 mod rights;
 mod scratch;
-mod sqlite;
+pub(super) mod sqlite;
 mod staging;
 mod users;
 mod volatile;
@@ -420,6 +422,12 @@ impl DataHost for SystemData {
         Box::pin(async move { with_timeout(this.open_directory_now(request, directory)).await })
     }
 
+    fn isolate_directory(&self, request: DataRequest, directory: String) -> Pending<Result<(), Error>> {
+        let this = self.clone();
+        // This has no timeout, because the directory may contain millions of files.
+        Box::pin(async move { this.isolate_directory_now(request, directory).await })
+    }
+
     fn clear_scratch(&self, workload: Name) -> Pending<Result<(), Error>> {
         let scratches = self.scratches.clone();
         let own = self.own_path(workload.as_str());
@@ -445,6 +453,18 @@ impl DataHost for SystemData {
     fn uncopied_journals(&self, request: DataRequest) -> Pending<Vec<StrayLink>> {
         let this = self.clone();
         Box::pin(async move { with_timeout(this.find_uncopied(request)).await.unwrap_or_default() })
+    }
+
+    fn journals(&self, paths: Vec<String>) -> Pending<Result<Vec<StrayLink>, String>> {
+        let allowed = self.require_host();
+        Box::pin(async move {
+            let journal = |path: &String| sqlite::expected_journal(&DataRoot::of_path(path), Path::new(path));
+            let finding = async {
+                allowed?;
+                on_disk(move || Ok(paths.iter().filter_map(journal).collect::<Vec<_>>())).await
+            };
+            with_timeout(finding).await.map_err(|error| error.to_string())
+        })
     }
 
     fn check_restorable(&self, request: DataRequest) -> Pending<Result<(), Error>> {

@@ -12,6 +12,9 @@ use postroad_test_support::{
 
 const BOUND_VOLUME: &str = "volumes: { db: { driver_opts: { type: none, o: bind, device: HOST/bound } } }";
 
+/// The header of a `SQLite` database in WAL mode.
+const WAL_DATABASE: &str = "SQLite format 3\0\x10\0\x02\x02";
+
 fn one_host() -> Option<EngineEnv> {
     let mut env = compose_tool().and_then(|_| EngineEnv::new(1))?;
     env.load(&Image::web("db:1", "db"));
@@ -110,10 +113,11 @@ fn single_file_database_is_reported_and_never_restored_under_its_old_log() {
     let Some(env) = one_host() else { return };
     let Some(storage) = Storage::directory(&env.hosts) else { return };
     let database = env.engine(0).path("app.db");
-    let header = "SQLite format 3\0\x10\0\x02\x02";
-    fs::write(&database, header).unwrap();
+    fs::write(&database, WAL_DATABASE).unwrap();
     add(&env, "shop", "HOST/app.db:/app/app.db", "").done();
-    env.hosts.cli(0, &storage.set_line()).done();
+    let backup = env.hosts.cli(0, &storage.set_line());
+    assert!(backup.exit == 1 && backup.text.contains("its -wal file is not copied"), "{}", backup.text);
+    env.hosts.until(0, "status", |status| problem(status, "WORKLOAD_DATA_SINGLE_COPY").is_some());
     let checked = cli(&env, "check shop");
     assert!(checked.text.contains("its -wal file is not copied"), "{}", checked.text);
     env.hosts.until(0, "status", |status| problem(status, "WORKLOAD_COPY_INCOMPLETE").is_some());
@@ -131,5 +135,40 @@ fn single_file_database_is_reported_and_never_restored_under_its_old_log() {
     cli(&env, "restore shop --at latest --yes").done();
     cli(&env, "start shop").done();
     assert_eq!(inside(&env, "shop", "ls /app"), "app.db");
-    assert_eq!(fs::read_to_string(database).unwrap(), header);
+    assert_eq!(fs::read_to_string(database).unwrap(), WAL_DATABASE);
+}
+
+#[test]
+fn single_file_database_is_rejected_wherever_a_crash_would_lose_its_log() {
+    let Some(mut env) = compose_tool().and_then(|_| EngineEnv::new(3)) else { return };
+    env.load(&Image::web("db:1", "db"));
+    env.start_fleet();
+    let engine = env.engine(0);
+    fs::create_dir(engine.path("db")).unwrap();
+    let database = engine.path("db/app.db");
+    fs::write(&database, WAL_DATABASE).unwrap();
+    let assert_rejected = |line: &str| {
+        let output = cli(&env, line);
+        assert!(output.text.contains("mount that directory instead of the file"), "{line}: {}", output.text);
+        output.failed(3, "AVAILABILITY_HAS_MOUNTS");
+    };
+
+    engine.run(&format!("docker run --detach --pull never --name lone --volume {}:/app.db db:1", database.display()));
+    assert_rejected("adopt lone --on ams-1 --yes");
+    engine.run("docker rm --force lone");
+
+    let file = engine.path("local.yaml");
+    fs::write(&file, "services: { db: { image: 'db:1', volumes: ['./db/app.db:/app/app.db'] } }").unwrap();
+    assert_rejected(&format!("add local --compose {} --on ams-1 --on fra-1 --yes", file.display()));
+
+    add(&env, "shop", "HOST/db/app.db:/app/app.db", "").done();
+    assert_rejected("set shop --on fra-1 --yes");
+    inside(&env, "shop", "echo rows >/app/app.db-wal; sync");
+    env.reboot(0);
+    env.eventually("the container runs again", || env.engine(0).running() == ["shop-db-1"]);
+    assert_eq!(inside(&env, "shop", "cat /app/app.db-wal"), "rows");
+
+    let file = env.engine(0).path("shop.yaml");
+    fs::write(&file, fs::read_to_string(&file).unwrap().replace("/db/app.db:/app/app.db", "/db:/app")).unwrap();
+    cli(&env, &format!("set shop --compose {} --on fra-1 --yes", file.display())).done();
 }

@@ -260,13 +260,41 @@ fn links_in_a_restored_directory_do_not_lead_into_the_live_data() {
 }
 
 #[test]
-fn only_a_restore_to_a_directory_warns_that_a_database_could_reach_the_live_data() {
+fn postgres_on_a_restored_directory_changes_no_live_file() {
+    let Some(programs) = programs::find(&["initdb", "setpriv"]) else { return };
+    let Some(site) = Site::start("restic") else { return };
+    let as_postgres = |script: &str| {
+        let bin = programs[0].canonicalize().unwrap().with_file_name("");
+        let user = "setpriv --reuid postgres --regid postgres --clear-groups";
+        site.fleet.bed.engine(0).try_run(&format!("cd /; PATH={}:$PATH {user} sh -ec \"{script}\"", bin.display()))
+    };
+    site.run("chmod 755 /srv; install -d -o postgres /srv/data/pg /srv/wal");
+    as_postgres(
+        "initdb --no-sync --waldir /srv/wal/pg /srv/data/pg; echo data_directory = \\'/srv/data/pg\\' \
+         >>/srv/data/pg/postgresql.conf",
+    )
+    .unwrap();
+    site.hosts().cli(0, "backups run app").done();
+    site.hosts().cli(0, "workload restore app --at latest --to /srv/restored").done();
+    site.run("chmod 755 /srv/restored /srv/restored/srv");
+
+    let live = || site.run("find /srv/data/pg /srv/wal -type f | sort | xargs cat | cksum");
+    let before = live();
+    let write = "echo 'create table copied (n int)' | postgres --single -D /srv/restored/srv/data/pg postgres";
+    assert!(as_postgres(write).is_err(), "the write-ahead log is not part of the data");
+    site.run("cp -a /srv/wal /srv/restored/srv/wal");
+    as_postgres(write).unwrap();
+    assert_eq!(live(), before);
+}
+
+#[test]
+fn only_a_restore_to_a_directory_warns_about_the_settings_of_other_programs() {
     let Some(site) = Site::start("restic") else { return };
     for (flags, expected) in [("--yes", false), ("--to /srv/followed", true), ("--to /srv/detached --detach", true)] {
         let restore = site.hosts().cli(0, &format!("workload restore app --at latest {flags}"));
         assert_eq!(restore.exit, 0, "{}", restore.text);
         let warnings = restore.json["warnings"].to_string();
-        assert_eq!(warnings.contains("to a machine outside the cluster"), expected, "{flags}: {warnings}");
+        assert_eq!(warnings.contains("check its own settings"), expected, "{flags}: {warnings}");
     }
 }
 

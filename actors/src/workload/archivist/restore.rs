@@ -17,11 +17,7 @@ use tokio::sync::oneshot;
 
 use super::TaskRunner;
 use crate::{
-    ports::{
-        backup::Download,
-        data::{DataPurpose, DataRequest},
-        sleep,
-    },
+    ports::{backup::Download, data::DataPurpose, sleep},
     workload::replicas::describe_error,
 };
 
@@ -125,27 +121,25 @@ impl TaskRunner {
     async fn write_to_directory(&self, order: &RestoreOrder, directory: &str) -> Result<Vec<String>, Error> {
         let runner = &self.runner;
         // This rejects an unsuitable directory before a download that may take hours.
-        let mut files = runner.host.open_directory(self.wanted(DataPurpose::Inspect), directory.to_owned()).await?;
+        let mut wanted = self.wanted(DataPurpose::Inspect);
+        let mut files = runner.host.open_directory(wanted.clone(), directory.to_owned()).await?;
         self.announce(ErrandState::Fetching);
         let mut download = None;
         let mut lacking = Vec::new();
         if let RestoreSource::Backup { snapshot } = &order.source {
             let all = self.download_all(snapshot, directory).await.map_err(|error| Error::Failed(error.reason))?;
             lacking.extend(self.view.roots.iter().filter(|root| !all.roots.contains(root)).map(ToString::to_string));
-            let wanted = DataRequest { roots: all.roots, ..self.wanted(DataPurpose::Inspect) };
-            files = runner.host.open_directory(wanted, directory.to_owned()).await?;
+            wanted.roots = all.roots;
+            files = runner.host.open_directory(wanted.clone(), directory.to_owned()).await?;
             download = Some(all.files);
         }
 
         let mut site = runner.lock_site().await;
         let mut restore = self.begin_restore(&mut site, &files).await?;
         lacking.extend(self.fetch(&mut restore, &files, order, download).await?);
-        // A container's links refer to its own mounts, and not to paths on the host.
-        if self.view.program.containers.is_none() {
-            restore.make_links_relative();
-        }
         self.announce(ErrandState::Writing);
         restore.write_elsewhere(&files).await?;
+        runner.host.isolate_directory(wanted, directory.to_owned()).await?;
         Ok(lacking)
     }
 

@@ -7,8 +7,8 @@ use postroad_api::{
     status::workload::{
         StrayLinkStatus,
         backup::{
-            BackupFailureStatus, BackupStatus, ClusterBackups, DamageStatus, HeldBackupStatus, LastBackupStatus,
-            RunningBackupStatus,
+            BackupFailureStatus, BackupFault, BackupStatus, ClusterBackups, DamageStatus, HeldBackupStatus,
+            LastBackupStatus, RunningBackupStatus,
         },
     },
 };
@@ -109,6 +109,7 @@ impl View<'_> {
         if let Some(baseline) = &record.backups.baseline {
             status.stray_links = baseline.contents.stray_links.iter().map(StrayLinkStatus::from).collect();
         }
+        discount_without_journal(&mut status, name, record.spec.program.containers.is_some());
         if let Some(run) = &record.backups.run {
             status.running = Some(self.running_backup(name, record, run));
             status.next = None;
@@ -125,6 +126,16 @@ impl View<'_> {
         let waits_for = self.task_progress(name, record, node, run.id);
         RunningBackupStatus { node: self.input.name(node), began: run.began, waits_for }
     }
+}
+
+/// Shows the last backup as failed if it omits a database's journal. It is still stored and made every night, because
+/// its other files are intact.
+fn discount_without_journal(status: &mut BackupStatus, name: &Name, has_containers: bool) {
+    let Some(journal) = status.stray_links.iter().find(|link| link.is_journal()) else { return };
+    let Some(last) = status.last.take() else { return };
+    let reason = format!("{}. {}", journal.summary(), journal.remedy(name.as_str(), has_containers));
+    let failure = BackupFailureStatus { cause: BackupFault::Data, reason, node: last.node, ended: last.taken };
+    status.failure.get_or_insert(failure);
 }
 
 fn describe_held(held: &HeldBackup, now: WallTime) -> HeldBackupStatus {

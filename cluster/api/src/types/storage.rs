@@ -96,6 +96,8 @@ pub enum StorageTask {
     /// The result is the Base64-encoded part of a file image's list of names that starts at this byte offset. It is
     /// empty at the end of the list, and null if the host does not have the image.
     FileNames { image: PinnedImage, offset: u64 },
+    /// The result lists a [`StrayLink`] for each of these paths that is a single `SQLite` file.
+    Journals { paths: Vec<String> },
 }
 
 /// Describes a host's copy of a relative bind mount.

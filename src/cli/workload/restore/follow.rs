@@ -41,13 +41,12 @@ fn continuation_hint(name: &Name, what: &str) -> String {
     )
 }
 
-/// Warns about the files that `--to` writes. Any data may refer to the live files in ways that Postroad cannot detect,
-/// such as a path in a configuration file or in PostgreSQL's write-ahead log, so the warning is unconditional.
+/// Warns about the files that `--to` writes. The host redirects links and the settings of common databases, but cannot
+/// know where other programs store paths and addresses.
 fn live_data_warning(name: &Name, directory: &str) -> String {
     format!(
-        "a database that you start on the files in {directory} can overwrite the live data of {name}, because links \
-         and paths in those files may still point to it. Copy the files to a machine outside the cluster, and start \
-         the database there"
+        "links and database settings in {directory} are redirected away from the live files of {name}. Before you start \
+         another program on the restored files, check its own settings for paths and addresses"
     )
 }
 

@@ -24,6 +24,9 @@ const WRITE_VERSION: usize = 18;
 const WAL: &str = "-wal";
 const JOURNAL: &str = "-journal";
 
+/// The usual extensions of a database file.
+const EXTENSIONS: [&str; 4] = ["db", "db3", "sqlite", "sqlite3"];
+
 /// Returns the journal of `root`, if the file at `path` is a database. Performs blocking I/O.
 pub(super) fn journal(root: &DataRoot, path: &Path) -> Option<StrayLink> {
     if !path.is_file() {
@@ -35,6 +38,17 @@ pub(super) fn journal(root: &DataRoot, path: &Path) -> Option<StrayLink> {
     file.read_exact(&mut header).ok()?;
     let suffix = if header[WRITE_VERSION] == 2 { WAL } else { JOURNAL };
     header.starts_with(MAGIC).then(|| StrayLink::journal(root.clone(), suffix))
+}
+
+/// Like [`journal`], but also counts an empty file that is named like a database. Such a file is created manually
+/// before the first start, because the engine would mount a missing path as a directory. Performs blocking I/O.
+#[must_use]
+pub fn expected_journal(root: &DataRoot, path: &Path) -> Option<StrayLink> {
+    let is_empty = fs::metadata(path).is_ok_and(|about| about.is_file() && about.len() == 0);
+    if is_empty && path.extension().is_some_and(|found| EXTENSIONS.iter().any(|known| found == *known)) {
+        return Some(StrayLink::journal(root.clone(), WAL));
+    }
+    journal(root, path)
 }
 
 pub(super) fn uncopied_journals(data: &DataRequest) -> Vec<StrayLink> {
@@ -103,5 +117,15 @@ mod tests {
             assert_eq!(journal(&root, &file).map(|found| found.target).as_deref(), expected, "{content:?}");
         }
         assert_eq!(journal(&root, directory.path()), None);
+    }
+
+    #[test]
+    fn an_empty_file_is_expected_to_become_a_database_only_if_it_is_named_like_one() {
+        let directory = tempfile::tempdir().unwrap();
+        for (name, content, expected) in [("app.db", "", true), ("acme.json", "", false), ("bolt.db", "other", false)] {
+            let file = directory.path().join(name);
+            fs::write(&file, content).unwrap();
+            assert_eq!(expected_journal(&DataRoot::of_path("/srv/file"), &file).is_some(), expected, "{name}");
+        }
     }
 }

@@ -38,6 +38,12 @@ impl StrayLinkStatus {
         self.target.is_empty()
     }
 
+    /// Whether this is the journal of a single-file database.
+    #[must_use]
+    pub const fn is_journal(&self) -> bool {
+        self.path.is_empty() && !self.is_volatile()
+    }
+
     /// Names the volatile data that is lost.
     pub(super) fn volatile_loss(&self) -> &'static str {
         if self.path == StrayLink::UNLOGGED_TABLES {

@@ -96,7 +96,9 @@ impl Storage<'_> {
                 on_disk(move || archive::for_definition(Path::new(&path)).map(Value::from)).await
             }
             StorageTask::Writers { target } => self.writers(Path::new(&target)).await.map(|all| json!(all)),
-            StorageTask::Measure(_) => Err(EngineError::refused("data is measured by the node, not by its engine")),
+            StorageTask::Measure(_) | StorageTask::Journals { .. } => {
+                Err(EngineError::refused("data is measured by the node, not by its engine"))
+            }
             StorageTask::Filling { workload, path } => {
                 let lasting = lasting(workload);
                 on_disk(move || Ok(json!(lasting.inspect(Path::new(&path))))).await
