@@ -223,7 +223,7 @@ impl Capability for Workload {
             WorkloadAction::Order { name, order } => rules::order::apply(records, entry, &name, order, cluster),
             WorkloadAction::Plan { steps } => Ok(rules::plan::apply(records, entry, steps, cluster)),
             WorkloadAction::Rollback { name, revision } => {
-                rules::deploy::roll_back_to(records, entry, &name, revision, cluster)
+                rules::rollback::apply(records, entry, &name, revision, cluster)
             }
             WorkloadAction::Secret(action) => rules::secret::apply(records, entry, action, cluster),
             WorkloadAction::Define { name, spec, changed, definition, original } => {

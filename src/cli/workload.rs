@@ -157,7 +157,8 @@ enum Verb {
     /// Roll a workload back to an earlier revision
     #[command(after_help = "Example: postroad workload rollback api 3\n\n\
                             After an automatic rollback, this command only acknowledges the failure and clears its \
-                            alert. To go back further, specify an earlier revision. A rollback does not revert \
+                            alert. To go back further, specify an earlier revision. A rollback keeps the current \
+                            secrets, unless it only undoes their rotation. It does not revert \
                             data. For that, use: postroad workload restore")]
     Rollback {
         /// The workload's name

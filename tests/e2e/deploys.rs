@@ -117,6 +117,44 @@ fn failed_rollout_is_reported_until_operator_accepts_it() {
 }
 
 #[test]
+fn rollback_past_a_rotation_keeps_the_current_secret() {
+    let (hosts, _) = proven();
+    let program = "#!/bin/sh\n[ \"$VERSION $PASSWORD\" = '2 third' ] && exit 7\necho $VERSION $PASSWORD >DIR/running\n\
+                   while [ -e $0 ]; do sleep 0.1; done\n";
+    let directory = hosts.path("api").parent().unwrap().display().to_string();
+    fs::write(hosts.path("reader"), program.replace("DIR", &directory)).unwrap();
+    let set_secret = |value: &str| {
+        fs::write(hosts.path("value"), value).unwrap();
+        hosts.cli(0, &format!("secret set db --file {}", hosts.path("value").display())).done();
+    };
+    let runs = |expected: &str| {
+        eventually(expected, || fs::read_to_string(hosts.path("running")).is_ok_and(|text| text.trim() == expected));
+    };
+    set_secret("first");
+    let file = hosts.path("api.toml");
+    let run = format!("[\"/bin/sh\", \"{}\"]", hosts.path("reader").display());
+    let settings = "on = \"ams-1\"\nmode = \"available\"\ndrain_seconds = 0\nprove_after_seconds = 1";
+    let tables = "[environment]\nVERSION = 2\n[secret_env]\nPASSWORD = \"db\"";
+    fs::write(&file, format!("[workload]\nname = \"api\"\nrun = {run}\n{settings}\n{tables}\n")).unwrap();
+    hosts.cli(0, &format!("workload apply {} --yes", file.display())).done();
+    hosts.cli(0, "workload set api --env VERSION=3").done();
+    set_secret("second");
+
+    let back = hosts.cli(0, "workload rollback api 2");
+    assert!(!back.json["warnings"].to_string().contains("previous value"), "{}", back.text);
+    assert_eq!(ended(back, 0, "done")["status"]["revision"], 5);
+    runs("2 second");
+
+    // Version 2 cannot start with the third value, so the trial of that combination fails.
+    hosts.cli(0, "workload set api --env VERSION=4").done();
+    set_secret("third");
+    hosts.cli(0, "workload set api --prove-after 600").done();
+    ended(hosts.cli(0, "workload rollback api 2"), 1, "failed");
+    runs("4 third");
+    hosts.cli(0, "workload stop api").done();
+}
+
+#[test]
 fn rollback_and_later_deploys_warn_about_a_previous_secret_value() {
     let (hosts, _) = proven();
     let set_secret = |value: &str| {

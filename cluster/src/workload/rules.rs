@@ -38,6 +38,7 @@ pub(super) mod order;
 pub(super) mod plan;
 mod refusals;
 pub(super) mod restore;
+pub(super) mod rollback;
 pub(super) mod secret;
 mod spares;
 mod spec;

@@ -135,19 +135,17 @@ impl ApiState {
             }
             (set.spec, format!("deploy to {name}"))
         } else if route == endpoint::WORKLOAD_ROLLBACK.pattern {
-            let history = record.history();
-            let number = call.read(endpoint::WORKLOAD_ROLLBACK)?.revision.or_else(|| history.rollback_target());
-            let Some(revision) = history.revisions.iter().find(|revision| Some(revision.number) == number) else {
+            let number = call.read(endpoint::WORKLOAD_ROLLBACK)?.revision;
+            let number = number.or_else(|| state.workloads.default_rollback(record, &*state));
+            let template = number.and_then(|number| state.workloads.rollback_template(record, number, &*state));
+            let Some((revision, template)) = number.zip(template) else {
                 let message = format!("workload {name} has no such earlier revision");
                 let hint = format!("List its revisions: postroad workload history {name}");
                 return Err(Failure::refused(code::WORKLOAD_NO_PROVEN_REVISION.as_str(), message).hint(hint));
             };
             // Pin the revision, because the default may change before the request is executed.
             call.body = json!(WorkloadRollback { revision: number }).to_string().into_bytes();
-            (
-                current.clone().with(revision.template.clone()),
-                format!("roll {name} back to revision {}", revision.number),
-            )
+            (current.clone().with(template), format!("roll {name} back to revision {revision}"))
         } else if route == endpoint::WORKLOAD_PUSH.pattern {
             let image = call.read(endpoint::WORKLOAD_PUSH)?.image;
             if !current.containers.as_ref().is_some_and(|containers| rules::may_push(&image, containers)) {

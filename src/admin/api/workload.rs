@@ -146,7 +146,9 @@ impl ApiState {
         let status = self.workload_status(name).await;
         let history = record.history();
         let spec = to_api_spec(&state, &record.spec);
+        let after_rollback = |number| state.workloads.rollback_template(record, number, &*state);
         let revisions = history.revisions.iter().map(|revision| WorkloadRevision {
+            keeps_current_secrets: after_rollback(revision.number).is_some_and(|after| after != revision.template),
             number: revision.number,
             made: revision.made,
             proven: revision.proven,
@@ -161,13 +163,10 @@ impl ApiState {
         let revisions: Vec<WorkloadRevision> = revisions.collect();
         // A rollback is rejected if a secret's value is no longer stored.
         let can_run = |number: &u32| {
-            let mut uses = revisions
-                .iter()
-                .filter(|revision| revision.number == *number)
-                .flat_map(|revision| &revision.spec.secrets);
-            uses.all(|used| state.workloads.secrets.of(used).is_some())
+            let uses = after_rollback(*number).map_or_default(|template| template.program.secrets);
+            uses.iter().all(|used| state.workloads.secrets.of(used).is_some())
         };
-        let rollback_target = history.rollback_target().filter(can_run);
+        let rollback_target = state.workloads.default_rollback(record, &*state).filter(can_run);
         let rollouts: Vec<RolloutRecord> = rollouts.collect();
         let entries = state.workloads.timelines.get(name).map_or_default(|timeline| &timeline.entries[..]);
         let preferred = record.spec.on.iter().take(record.spec.policy.replicas as usize);
@@ -192,7 +191,7 @@ impl ApiState {
         let wanted = call.read(endpoint::WORKLOAD_ROLLBACK)?;
         let (state, _) = self.state().await?;
         let (name, record) = find(&state, &call.parameter)?;
-        let Some(revision) = wanted.revision.or_else(|| record.history().rollback_target()) else {
+        let Some(revision) = wanted.revision.or_else(|| state.workloads.default_rollback(record, &*state)) else {
             let message = format!("workload {name} has no earlier proven revision to roll back to");
             let hint = format!("List its revisions: postroad workload history {name}");
             return Err(Refusal::new(code::WORKLOAD_NO_PROVEN_REVISION, message, hint).into());

@@ -346,7 +346,13 @@ pub(super) fn rollback(
     // Only ask interactively, because a script must not block. The result includes a warning in both cases.
     let may_ask = !yes && passphrase::is_interactive();
     let revision = if may_ask { confirm_rollback(context, name, revision)? } else { revision };
+    let note = present::history(&context.client()?, name)
+        .ok()
+        .and_then(|(history, _)| secrets::rollback_note(&history, revision.or(history.rollback_target)?));
     let mut response = context.change(Wanted::Revision(name, revision))?;
+    if let Some(note) = note {
+        ProgressOutput::new(context.style, context.global.json).line(note);
+    }
     let workload: Workload = read(&response)?;
     let warning = secrets::outdated_warning(context, &workload);
     let accepted_warnings = std::mem::take(&mut response.warnings);

@@ -76,11 +76,29 @@ fn describe_outdated(workload: &Name, uses: &[SecretUse]) -> Option<String> {
     Some(printable(&warning).into_owned())
 }
 
+fn keeps_current_values(history: &WorkloadHistory, target: u32) -> bool {
+    history.revisions.iter().any(|revision| revision.number == target && revision.keeps_current_secrets)
+}
+
+/// Explains why a rollback to `target` ends at a revision with another number, if it does.
+pub(super) fn rollback_note(history: &WorkloadHistory, target: u32) -> Option<String> {
+    keeps_current_values(history, target).then(|| {
+        format!(
+            "{} keeps its current secrets instead of the previous values of revision {target}, so the result has \
+             another revision number",
+            history.name
+        )
+    })
+}
+
 /// Returns the question to confirm if a rollback to `target` restores a previous value of a secret.
 pub(super) fn rollback_question(history: &WorkloadHistory, target: u32) -> Option<String> {
     let spec = |number: u32| {
         history.revisions.iter().find(|revision| revision.number == number).map(|revision| &revision.spec)
     };
+    if keeps_current_values(history, target) {
+        return None;
+    }
     let restored = outdated(spec(target)?, &versions_in(spec(history.current).into_iter()));
     if restored.is_empty() {
         return None;
@@ -167,11 +185,13 @@ mod tests {
         let revision = |number: u32, version| json!({ "number": number, "made": 0, "spec": process("KEY", version) });
         let revisions = [revision(1, 5), revision(2, 7), revision(3, 7), revision(4, 9)];
         let history = json!({ "name": "api", "now": 0, "current": 3, "revisions": revisions, "rollouts": [] });
-        let history: WorkloadHistory = serde_json::from_value(history).unwrap();
+        let mut history: WorkloadHistory = serde_json::from_value(history).unwrap();
         assert!(rollback_question(&history, 1).unwrap().contains("previous value of secret db"));
         for target in 2..=5 {
             assert_eq!(rollback_question(&history, target), None, "{target}");
         }
+        history.revisions[0].keeps_current_secrets = true;
+        assert_eq!(rollback_question(&history, 1), None);
     }
 
     #[test]

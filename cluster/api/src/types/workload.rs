@@ -271,8 +271,11 @@ pub struct WorkloadRevision {
     pub proven: Option<WallTime>,
     /// The proven revision that this one was meant to replace.
     pub previous: Option<u32>,
-    /// The specification after a rollback to this revision.
+    /// The current specification with this revision's program.
     pub spec: WorkloadSpec,
+    /// Whether a rollback to this revision replaces its earlier secret values with the current ones.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub keeps_current_secrets: bool,
 }
 
 /// A rollout with the last output of its failed replica.

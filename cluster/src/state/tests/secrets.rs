@@ -134,7 +134,7 @@ fn stalled_rollout_with_output_is_still_reported_as_stalled() {
 }
 
 #[test]
-fn manual_rollback_requires_the_secret_value_of_its_revision() {
+fn undoing_a_rotation_requires_the_earlier_value() {
     let mut fleet = Fleet::with_secret();
     for key in 2..=4 {
         fleet.done(set("db", key, 8, true));
@@ -145,6 +145,107 @@ fn manual_rollback_requires_the_secret_value_of_its_revision() {
     assert_eq!(fleet.code(rollback(1)), code::SECRET_UNKNOWN);
     fleet.done(rollback(2));
     assert_eq!(fleet.keys_seen_by(3), [2]);
+}
+
+impl Fleet {
+    /// Deploys another program, and returns its command.
+    fn deploy(&mut self, argument: &str) -> Vec<String> {
+        let mut spec = Box::new(self.api().spec.clone());
+        spec.program.command.push(argument.to_owned());
+        self.done(of_workloads(WorkloadAction::Put { name: name("api"), spec, changed: Some(self.api().changed) }));
+        self.finish_rollout();
+        self.api().spec.program.command.clone()
+    }
+
+    fn rotate(&mut self, key: u64) {
+        self.done(set("db", key, 8, true));
+        self.finish_rollout();
+    }
+
+    /// Rolls back, and returns the current revision, whether it is proven, and the key of its secret.
+    fn roll_back(&mut self, revision: u32) -> (u32, bool, u64) {
+        self.done(of_workloads(WorkloadAction::Rollback { name: name("api"), revision }));
+        let history = &self.api().history;
+        let value = self.state.workloads.secrets.of(&self.api().spec.program.secrets[0]).unwrap();
+        (history.current, history.is_proven(history.current), value.sealed.key.0)
+    }
+}
+
+#[test]
+fn manual_rollback_keeps_the_current_secret_unless_it_only_undoes_the_rotation() {
+    // Revision 1 has key 1. Each step adds a revision: `d` deploys, and `r` rotates to the key of that number.
+    for (steps, target, expected) in [
+        ("dr", 1, (4, false, 3)),
+        ("rd", 1, (2, true, 2)),
+        ("drd", 2, (3, true, 3)),
+        ("drrrr", 1, (7, false, 6)),
+        ("dr", 2, (2, true, 1)),
+        ("rr", 1, (1, true, 1)),
+        ("d", 1, (1, true, 1)),
+    ] {
+        let mut fleet = Fleet::with_secret();
+        for (number, step) in (2..).zip(steps.chars()) {
+            if step == 'r' {
+                fleet.rotate(number);
+            } else {
+                fleet.deploy("next");
+            }
+        }
+        let command = fleet.api().history.revision(target).unwrap().template.program.command.clone();
+        assert_eq!(fleet.roll_back(target), expected, "{steps} {target}");
+        assert_eq!(fleet.api().spec.program.command, command, "{steps} {target}");
+        assert_eq!(fleet.roll_back(target), expected, "{steps} {target}, repeated");
+        fleet.finish_rollout();
+        assert_eq!(fleet.roll_back(target), (expected.0, true, expected.2), "{steps} {target}, repeated later");
+    }
+}
+
+#[test]
+fn rollback_with_current_secrets_has_a_trial_but_runs_no_migration() {
+    let mut fleet = Fleet::with_secret();
+    let command = fleet.deploy("next");
+    fleet.rotate(2);
+    let spec = Box::new(WorkloadSpec { before_rollout: vec!["/srv/migrate".to_owned()], ..fleet.api().spec.clone() });
+    fleet.done(of_workloads(WorkloadAction::Put { name: name("api"), spec, changed: Some(fleet.api().changed) }));
+    assert_eq!(fleet.roll_back(1), (4, false, 2));
+    assert!(!fleet.api().is_command_due() && fleet.api().spec.before_rollout == ["/srv/migrate"]);
+
+    let version = fleet.state.version;
+    let failure = Box::new(ReplicaFailure { version, reason: "it exited".to_owned(), ..ReplicaFailure::default() });
+    fleet.rollout_step(RolloutStep::ReplicaFailed { node: NodeId(3), failure });
+    assert_eq!((fleet.api().history.current, fleet.keys_seen_by(3)), (3, vec![2]));
+    assert_eq!(fleet.api().spec.program.command, command);
+}
+
+#[test]
+fn rollback_gives_the_newest_value_of_a_secret_that_the_workload_had_dropped() {
+    let mut fleet = Fleet::with_secret();
+    let changed = Some(fleet.api().changed);
+    fleet.done(of_workloads(WorkloadAction::Put { name: name("api"), spec: user(80, &[]), changed }));
+    fleet.finish_rollout();
+    fleet.done(set("db", 2, 8, true));
+    assert_eq!(fleet.roll_back(1), (3, false, 2));
+}
+
+#[test]
+fn stepping_back_through_programs_skips_a_rotation() {
+    let mut fleet = Fleet::with_secret();
+    fleet.deploy("second");
+    fleet.rotate(2);
+    fleet.deploy("third");
+    let default = |fleet: &Fleet| fleet.state.workloads.default_rollback(fleet.api(), &fleet.state);
+    assert_eq!(default(&fleet), Some(3));
+    fleet.roll_back(3);
+    assert_eq!(default(&fleet), Some(1));
+}
+
+#[test]
+fn level_5_applies_a_rollback_with_the_earlier_value() {
+    let mut fleet = Fleet::with_secret();
+    fleet.state.level = Level(5);
+    fleet.deploy("next");
+    fleet.rotate(2);
+    assert_eq!(fleet.roll_back(1), (1, true, 1));
 }
 
 #[test]

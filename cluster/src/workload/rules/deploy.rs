@@ -153,8 +153,8 @@ fn push(known: &mut WorkloadRecord, entry: Entry, revision: u32, fallback: Optio
     });
 }
 
-/// Applies a manual rollback.
-pub(crate) fn roll_back_to(
+/// Rolls back to a proven revision exactly as it is stored, including the values of its secrets.
+pub(super) fn roll_back_to(
     records: &mut WorkloadRecords,
     entry: Entry,
     name: &Name,
@@ -181,13 +181,8 @@ pub(crate) fn roll_back_to(
         records.secrets.pin(&mut restored.program.secrets)?;
         container::check_definition(records, name, &restored.program)?;
         data::spec::check_rollback(name, known, number)?;
-        spec::check_with_others(records, name, &restored, cluster).map_err(|mut refusal| {
-            refusal.message =
-                format!("revision {number} is incompatible with the current settings: {}", refusal.message);
-            refusal.hint =
-                format!("Change those settings first, or deploy a new revision: postroad workload set {name}");
-            refusal
-        })?;
+        spec::check_with_others(records, name, &restored, cluster)
+            .map_err(|refusal| incompatible(name, number, refusal))?;
     }
     let known = records.workloads.get_mut(name).ok_or_else(|| unknown(name))?;
     if number == current {
@@ -206,6 +201,13 @@ pub(crate) fn roll_back_to(
     roll_back(known, entry, number, held);
     history::prune(records);
     Ok(Applied::audited(format!("workload {name} is to roll back to revision {number}")))
+}
+
+/// Explains that the workload's other settings prevent a rollback to a revision.
+pub(super) fn incompatible(name: &Name, number: u32, mut refusal: Refusal) -> Refusal {
+    refusal.message = format!("revision {number} is incompatible with the current settings: {}", refusal.message);
+    refusal.hint = format!("Change those settings first, or deploy a new revision: postroad workload set {name}");
+    refusal
 }
 
 /// Turns the latest rollout into a rollback to a proven revision. Placements that still have that revision are left

@@ -18,7 +18,7 @@ pub const VERSIONS_MAX: usize = 4_000;
 /// Maximum total size of all versions. The values are stored in the cluster state, which must fit in one message.
 pub const BYTES_OF_ALL_MAX: usize = 1 << 20;
 
-/// Number of recent versions of a secret that are kept for a manual rollback. Regardless of its age, a version is also
+/// Number of recent versions of a secret that are kept for undoing a rotation. Regardless of its age, a version is also
 /// kept while a replica uses it or a rollout may roll back to it.
 pub const VERSIONS_FOR_HISTORY: usize = 3;
 

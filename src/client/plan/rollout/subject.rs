@@ -16,6 +16,8 @@ pub struct Subject {
 enum Purpose {
     Change,
     Deploy,
+    /// A rollback command whose rollout has not been found yet.
+    RollbackRequest,
     Rollback,
     Wait,
 }
@@ -43,7 +45,7 @@ impl Subject {
 
     /// For `workload rollback`, which also accepts a rollback that the cluster started automatically.
     pub const fn rollback(entry: u64) -> Self {
-        Self { entry, command: Purpose::Rollback }
+        Self { entry, command: Purpose::RollbackRequest }
     }
 
     /// For `workload wait`: the latest rollout up to this entry.
@@ -76,7 +78,9 @@ impl Subject {
             (Purpose::Wait, _) | (Purpose::Deploy, RolloutState::Failed | RolloutState::RollbackFailed) => true,
             (Purpose::Change, _) => false,
             (Purpose::Deploy, state) => state.is_under_way(),
-            (Purpose::Rollback, state) => state.is_under_way() || rollout.rollback_began.is_some(),
+            (Purpose::RollbackRequest | Purpose::Rollback, state) => {
+                state.is_under_way() || rollout.rollback_began.is_some()
+            }
         };
         if !is_followed {
             return RolloutLookup::Nothing;
@@ -84,6 +88,10 @@ impl Subject {
         if rollout.id != self.entry && self.command != Purpose::Wait {
             // The command asked for the revision that this rollout currently targets.
             self.command = if rollout.rollback_began.is_some() { Purpose::Rollback } else { Purpose::Change };
+        }
+        if self.command == Purpose::RollbackRequest {
+            // A rollback may be a new revision with the current secrets. If that is rolled back, the command has failed.
+            self.command = if rollout.is_manual_rollback { Purpose::Rollback } else { Purpose::Change };
         }
         self.entry = rollout.id;
         RolloutLookup::Rollout(rollout.clone())
@@ -177,6 +185,7 @@ mod tests {
             (Subject::deploy(8), "rolled-back", "cluster", "nothing"),
             (Subject::rollback(8), "rolled-back", "cluster", "done"),
             (Subject::rollback(7), "rolled-back", "operator", "done"),
+            (Subject::rollback(7), "rolled-back", "cluster", "failed"),
             (Subject::rollback(7), "rollback-failed", "operator", "failed"),
             (Subject::latest(50), "rolled-back", "cluster", "failed"),
             (Subject::latest(50), "rolled-back", "operator", "done"),
