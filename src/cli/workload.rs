@@ -32,6 +32,7 @@ pub(super) mod secrets;
 mod show;
 mod text;
 pub(super) mod urls;
+mod variables;
 mod wait;
 
 use std::path::PathBuf;

@@ -9,5 +9,6 @@ mod mounted_files;
 mod overlaps;
 mod plans;
 mod real_programs;
+mod variables;
 mod visitors;
 mod wordpress;

@@ -73,6 +73,12 @@ impl Prerequisites {
                 needs.notes.extend(
                     (!profiles.is_empty()).then(|| format!("{name} needs COMPOSE_PROFILES={profiles} in its .env")),
                 );
+                for file in origin.variables.iter().flat_map(|variables| &variables.files) {
+                    needs.notes.insert(format!(
+                        "{name} reads {file} instead of .env. Add it first, with: postroad workload apply FILE \
+                         --variables {file}"
+                    ));
+                }
                 if !origin.follows_start_first {
                     needs.notes.insert(format!(
                         "{name} ignores any start-first in its Compose files, but would follow it on a new cluster"

@@ -338,6 +338,7 @@ pub(super) fn adopt(
     if !found.description.obstacles.is_empty() {
         return Err(refusal(&found.description.obstacles));
     }
+    super::variables::record_adopted(&client, &mut found.description)?;
     let mut draft = found.draft(context, name, flags)?;
     let node = found.host.node.clone();
     mounts::store_configs(context, &mut found.description, &mut draft, None, Some(&node))?;

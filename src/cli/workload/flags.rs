@@ -14,7 +14,9 @@ const HEADINGS: [(&str, &[&str]); 9] = [
     ("What to run", &["compose", "image", "run", "build", "push"]),
     ("How to reach it", &["url", "port", "service"]),
     ("Where to run it", &["on", "replicas"]),
-    ("Variables, secrets and limits", &["env", "env-file", "secret-env", "secret-file", "memory", "cpu", "tasks"]),
+    ("Variables, secrets and limits", &[
+        "variables", "allow-missing", "env", "env-file", "secret-env", "secret-file", "memory", "cpu", "tasks",
+    ]),
     ("Health", &[
         "health", "health-tcp", "health-command", "health-interval", "health-timeout", "health-threshold",
         "health-start-period", "prove-after",
@@ -46,7 +48,8 @@ fn under_headings(mut arguments: Vec<Arg>) -> Vec<Arg> {
     sorted
 }
 
-/// The flags that upload images from this machine. They are not options, because the workload does not store them.
+/// The flags that control what is read and uploaded from this machine. They are not options, because they are not part
+/// of the workload's spec.
 #[derive(Debug)]
 pub(in crate::cli) struct Sending;
 
@@ -59,13 +62,30 @@ impl Table for Sending {
                  Dockerfile in the current directory",
             ),
             switch("push").help("Upload the images from this machine's Docker. Only missing layers are transferred"),
+            variables_argument(),
+            Arg::new("allow-missing").long("allow-missing").value_name("NAME,...").action(ArgAction::Append).help(
+                "Update a Compose project although these variables or env_file files no longer supply a value; \
+                 separate them with commas",
+            ),
         ]
     }
 }
 
+fn variables_argument() -> Arg {
+    Arg::new("variables").long("variables").value_name("FILE").action(ArgAction::Append).help(
+        "Read a Compose project's variables from this file instead of .env, also in later updates; can be repeated \
+         [default: the workload's current file, or else COMPOSE_ENV_FILES]",
+    )
+}
+
 impl Parsed<Sending> {
     /// Adds these flags to the flags from a file.
-    pub(in crate::cli) fn add_to(&self, flags: Flags) -> Flags {
+    pub(in crate::cli) fn add_to(&self, mut flags: Flags) -> Flags {
+        for flag in ["variables", "allow-missing"] {
+            for value in self.values(flag) {
+                flags = flags.with(flag, value);
+            }
+        }
         ["build", "push"].into_iter().filter(|flag| self.has(flag)).fold(flags, |flags, flag| flags.with(flag, ""))
     }
 }
@@ -112,6 +132,7 @@ impl Table for Check {
                 arguments.push(argument(field).requires("compose").hide(true));
             }
         }
+        arguments.push(variables_argument().requires("compose"));
         arguments.into_iter().map(|argument| argument.help_heading("Before add or adopt")).collect()
     }
 }

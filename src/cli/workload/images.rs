@@ -2,16 +2,14 @@
 
 use std::{collections::BTreeSet, path::Path};
 
-use data_encoding::BASE64;
 use postroad_api::{
     Failure,
-    types::{Definition, Description, EngineHost, Workload},
+    types::{Description, EngineHost, Workload},
 };
 use postroad_client::{
     Client,
     options::workload::{Flags, containers::pinned},
     plan::{
-        data,
         draft::Draft,
         images::{Progress, Supply},
         jobs,
@@ -24,17 +22,16 @@ use postroad_cluster::{
 };
 use postroad_host::output::{progress::ProgressOutput, shell::quoted_path};
 use postroad_services::workload::docker::{
-    compose::Tool,
-    definition::{service_with_port, without_ports, without_start_first},
+    definition::{service_with_port, without_start_first},
     images::local,
 };
 
 use super::{
     check::forwarded,
     mounts, outdated,
-    place::{HostCandidates, is_remote},
+    place::HostCandidates,
     push::{self, Push},
-    secrets, urls,
+    secrets, urls, variables,
 };
 use crate::cli::{Context, confirm, passphrase};
 
@@ -65,20 +62,17 @@ pub(super) fn resolve(
         let kept = origin.clone().unwrap_or_default();
         // The client only knows which host it is connected to after a request.
         jobs::engines(&client)?;
-        let tool = Tool::new(context.load_config()?.config.workload.compose).afar(is_remote(&client));
-        let mut description;
-        (description, built) = context.block_on(async { Ok(tool.read_project(&files, &kept).await) })?;
+        let read = variables::read_project(context, &client, draft, flags, before, &kept)?;
+        let mut description = read.description;
+        built = read.built;
         if before.is_some() && !kept.follows_start_first {
             confirm_start_first(draft, &mut description, flags, yes)?;
         }
         mounts::store_configs(context, &mut description, draft, before, None)?;
         draft.define(&description, flags, service_with_port)?;
-        if let Some(before) = before {
-            check_unset_variables(context, draft, flags, before)?;
-        }
         if flags.has("build") && !built.is_empty() {
             let platform = push::build_platform(&client, draft, flags, before)?;
-            tool.build(&files, &built, platform.as_deref())?;
+            read.tool.build(&files, &built, platform.as_deref())?;
         }
         if draft.is_preview && !built.is_empty() {
             let unchecked = remove_built_images(&mut description, &built);
@@ -157,31 +151,6 @@ pub(super) fn resolve(
         ));
     }
     Ok(update)
-}
-
-/// Fails if the draft's definition would overwrite settings of the existing workload because variables are not set.
-pub(super) fn check_unset_variables(
-    context: &Context,
-    draft: &Draft,
-    flags: &Flags,
-    before: &Workload,
-) -> Result<(), Failure> {
-    let Some(definition) = draft.described.as_ref().and_then(|described| described.definition.as_ref()) else {
-        return Ok(());
-    };
-    let client = context.client()?;
-    let compare = |definition: &Definition| update::compare(&client, &draft.name, BASE64.encode(&definition.0));
-    let mut differences = compare(definition)?.differences;
-    // The stored definition does not have the ports that the ingress uses, but the draft still has them.
-    if differences.iter().any(|difference| difference.key == "ports")
-        && let Some(node) = data::owner(before)
-        && let Some((without, _)) = without_ports(definition, &mounts::ports::ingress_listeners(&client, node)?)
-    {
-        let remaining = compare(&without)?.differences;
-        differences.retain(|found| remaining.iter().any(|left| left.service == found.service && left.key == found.key));
-    }
-    let tool = Tool::new(context.load_config()?.config.workload.compose);
-    context.block_on(tool.check_unset_variables(&flags.compose(), &differences))
 }
 
 /// Asks before honoring `start-first` in a workload that has ignored it so far, because that workload was guaranteed

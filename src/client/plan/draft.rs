@@ -47,6 +47,9 @@ pub struct Draft {
     /// The services that keep their current images, although their tags may have moved.
     #[doc(hidden)]
     pub kept_images: BTreeSet<String>,
+    /// Whether the definition must be stored even if its containers are the same, because its variables come from
+    /// other sources.
+    pub has_new_variable_sources: bool,
     /// Whether the draft comes from a file.
     #[doc(hidden)]
     pub is_declared: bool,
@@ -112,6 +115,7 @@ impl Draft {
             config_files: ConfigFiles::default(),
             built_images: BTreeSet::new(),
             kept_images: BTreeSet::new(),
+            has_new_variable_sources: false,
             is_declared: false,
             is_preview: false,
             start_first_warning: None,

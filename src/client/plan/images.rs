@@ -232,7 +232,7 @@ impl Draft {
             return Ok(());
         };
         let request = endpoint::WORKLOAD_COMPARE.with(&self.name, &WorkloadDefinition { definition_base64 });
-        if client.send(request)?.data["is_same"] == true {
+        if !self.has_new_variable_sources && client.send(request)?.data["is_same"] == true {
             self.definition_base64 = None;
         }
         Ok(())

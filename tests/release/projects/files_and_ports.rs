@@ -70,8 +70,7 @@ fn check_shows_only_specific_findings_and_lists_unset_variables_together() {
         String::from_utf8(output.stdout).unwrap()
     };
     let short = screen("");
-    for expected in
-        ["empty string: A, B, C, D, E, F", "COMPOSE_ENV_FILES", "web: updates cause downtime, because it has no"]
+    for expected in ["empty string: A, B, C, D, E, F", "--variables", "web: updates cause downtime, because it has no"]
     {
         assert_eq!(short.matches(expected).count(), 1, "{short}");
     }
@@ -86,7 +85,6 @@ fn deploy_without_env_file_does_not_blank_variables() {
         let environment = format!("{{ URL: 'pg://$SHOP_KEY@db', EXTRA: '$SHOP_EXTRA', STEP: '{step}' }}");
         project(&env, &format!("environment: {environment}, env_file: ['web.env$SHOP_STAGE']"))
     };
-    // Compose rejects a placeholder in `SHOP_STAGE`, because only this file exists.
     write(&env, "web.env", "MODE=live\n");
     let url = || env.engine(0).run("docker exec shop-web-1 sh -c 'echo $URL'");
     let variables = write(&env, ".env", "SHOP_KEY=hush\n");
@@ -96,7 +94,7 @@ fn deploy_without_env_file_does_not_blank_variables() {
 
     fs::remove_file(variables).unwrap();
     let error = workload(&env, &format!("set shop {} --yes", files(3))).failed(3, "COMPOSE_INVALID");
-    assert!(error.contains("COMPOSE_ENV_FILES"), "{error}");
+    assert!(error.contains("missing: SHOP_KEY"), "{error}");
     assert_eq!(url(), "pg://hush@db");
 
     write(&env, ".env", "SHOP_KEY=\n");
@@ -105,28 +103,17 @@ fn deploy_without_env_file_does_not_blank_variables() {
 }
 
 #[test]
-fn unset_variable_does_not_block_an_update_because_of_the_ingress_port() {
-    let Some(env) = new_env() else { return };
-    // Compose rejects a placeholder in `SHOP_STAGE`, so any change to the ports might depend on that variable.
-    write(&env, "web.env", "MODE=live\n");
-    let files = |port: u16| project(&env, &format!("ports: ['80:80', '{port}:22'], env_file: ['web.env$SHOP_STAGE']"));
-    workload(&env, &format!("add shop {} --on ams-1 {SERVED}", files(2222))).done();
-    assert_eq!(workload(&env, &format!("set shop {}", files(2222))).done()["status"]["revision"], 1);
-    workload(&env, &format!("set shop {} --yes", files(2223))).failed(3, "COMPOSE_INVALID");
-}
-
-#[test]
-fn the_error_for_env_file_names_the_variable_that_works() {
+fn the_error_for_env_file_names_the_flag_that_works() {
     let Some(env) = new_env() else { return };
     let variables = write(&env, ".env.production", "STAGE=production\n");
     let files = project(&env, "environment: { STAGE: '${STAGE:?}' }");
     let assert_rejected = |verb: &str| {
         let error = workload(&env, &format!("{verb} shop {files} --env-file .env.production"));
-        assert!(error.failed(3, "WORKLOAD_INVALID").contains("COMPOSE_ENV_FILES=.env.production"), "{verb}");
+        assert!(error.failed(3, "WORKLOAD_INVALID").contains("--variables .env.production"), "{verb}");
     };
     assert_rejected("check");
     assert_rejected("add");
-    env.engine(0).run(&format!("COMPOSE_ENV_FILES={variables} postroad workload add shop {files} --on ams-1 {SERVED}"));
+    workload(&env, &format!("add shop {files} --variables {variables} --on ams-1 {SERVED}")).done();
     assert_eq!(env.engine(0).run("docker exec shop-web-1 sh -c 'echo $STAGE'"), "production");
     assert_rejected("set");
 }

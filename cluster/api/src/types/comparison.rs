@@ -39,6 +39,22 @@ pub struct Origin {
     #[doc(hidden)]
     #[serde(skip_serializing_if = "Option::is_none")]
     pub always_pulled: Option<BTreeSet<String>>,
+    /// Where the project's values came from. `None` in definitions that were stored below format level 6.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub variables: Option<VariableSources>,
+}
+
+/// The variables and files that supplied a project's values. A file name is relative to the project's directory, unless
+/// the file was given by an absolute path outside of it.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct VariableSources {
+    /// The files that Compose reads instead of `.env`, in order.
+    pub files: Vec<String>,
+    /// The variables that the project refers to and that had a value, from those files or from the shell.
+    pub names: BTreeSet<String>,
+    /// The services' `env_file` entries that existed and were not empty.
+    pub env_files: BTreeSet<String>,
 }
 
 /// The differences between a definition and the workload's current definition.

@@ -41,6 +41,9 @@ pub struct Description {
     pub pulls: BTreeMap<String, bool>,
     /// How long the containers may take to stop, given that containers that depend on each other stop sequentially.
     pub stop_timeout_seconds: Option<u32>,
+    /// Where a project's values come from. The command adds this to the definition if the cluster can store it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub variables: Option<super::comparison::VariableSources>,
     /// The problems that prevent it from becoming a workload (AV-4).
     pub obstacles: Vec<Obstacle>,
     /// How the replicas will differ from the described container or project.

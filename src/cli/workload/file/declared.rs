@@ -24,14 +24,14 @@ use postroad_client::{
     },
 };
 use postroad_cluster::{id::Name, workload::container::ContainerSpec};
-use postroad_services::workload::docker::{compose::Tool, definition::service_with_port};
+use postroad_services::workload::docker::definition::service_with_port;
 
 use super::super::{
     Following,
     change::{self, Undo},
     images, mounts, order,
-    place::{HostCandidates, is_remote},
-    urls,
+    place::HostCandidates,
+    urls, variables,
     wait::wait,
 };
 use crate::cli::{Context, options::file::Source, passphrase};
@@ -129,8 +129,7 @@ fn define(
 ) -> Result<(Description, Origin), Failure> {
     let client = context.client()?;
     let origin = update::origin(&client, before)?;
-    let tool = Tool::new(context.load_config()?.config.workload.compose).afar(is_remote(&client));
-    let (mut description, _) = context.block_on(async { Ok(tool.read_project(&flags.compose(), &origin).await) })?;
+    let mut description = variables::read_project(context, &client, draft, flags, Some(before), &origin)?.description;
     if !origin.follows_start_first {
         images::confirm_start_first(draft, &mut description, flags, false)?;
     }
@@ -166,7 +165,6 @@ fn draft_with_pinned_images(
         if !old.images.keys().eq(description.images.keys()) || !pairs.all(|(old, new)| is_meant(old, &new.reference)) {
             return Ok(None);
         }
-        images::check_unset_variables(context, &draft, &flags, before)?;
         let definition_base64 = draft.definition_base64.clone().unwrap_or_default();
         let request = endpoint::WORKLOAD_COMPARE.with(&before.name, &WorkloadDefinition { definition_base64 });
         if client.send(request)?.data["is_same"] == true {

@@ -199,14 +199,16 @@ impl Flags {
     /// Rejects flags that are invalid for the workload.
     pub fn check(&self, name: &Name, spec: &WorkloadSpec) -> Result<(), Failure> {
         self.check_kind(name, spec.kind())?;
+        for flag in ["variables", "allow-missing"] {
+            if self.has(flag) && !self.has("compose") {
+                return Err(Failure::usage(format!("--{flag} applies only when a Compose project is read"))
+                    .hint("Add --compose with the project's file, or remove the flag"));
+            }
+        }
         // The cluster rejects this too, but Compose may fail first because the file's variables are missing.
         if let Some(file) = spec.process.env_file.as_ref().filter(|_| WorkloadKind::new(spec.kind()).has_services()) {
             let message = format!("--env-file applies only to processes, but {name} is a Compose project");
-            let hint = format!(
-                "To have Compose read that file instead of .env, remove the option and set COMPOSE_ENV_FILES={} in \
-                 the command's environment",
-                printable(file)
-            );
+            let hint = format!("To have Compose read that file instead of .env, use --variables {}", printable(file));
             return Err(Failure::refused("WORKLOAD_INVALID", message).hint(hint));
         }
         let Some(run) = self.0.one("run") else { return Ok(()) };

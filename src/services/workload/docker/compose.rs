@@ -7,7 +7,7 @@
 //! - `files`: reads a project from its files
 //! - `implicit`: asks the tool about the defaults that a model leaves out
 //! - `omitted`: finds files that plain `docker compose` would also read
-//! - `unset`: rejects an update that overwrites settings with unset variables
+//! - `variables`: where a project's variables come from, and whether an update has lost any
 //! - `round_trip`: makes the tool's output valid as its input
 //! - `project`: converts the tool's output into a definition
 //! - `origin`: the files and profiles that a project was built from
@@ -34,6 +34,10 @@ mod start;
 #[cfg(test)]
 mod tests;
 mod tool;
-mod unset;
+mod variables;
 
-pub use self::{start::start, tool::Tool};
+pub use self::{
+    start::start,
+    tool::{ENV_FILES, Tool},
+    variables::{UpdateFacts, VariableFiles, VariableUsage, record_variable_sources},
+};

@@ -30,7 +30,6 @@ pub(super) struct Source<'a> {
     /// Set for a running project, to its name and directory. The environment that the project was started in is
     /// unknown, so its files are read without this process's variables.
     pub(super) running: Option<(&'a str, PathBuf)>,
-    pub(super) env_files: Vec<PathBuf>,
 }
 
 impl Tool {
@@ -42,7 +41,7 @@ impl Tool {
     /// Those profiles stay enabled unless the environment specifies other profiles.
     #[doc(hidden)]
     pub async fn read_project(&self, files: &[PathBuf], before: &Origin) -> (Description, BTreeSet<String>) {
-        let source = Source { tool: self, files: files.to_vec(), running: None, env_files: Vec::new() };
+        let source = Source { tool: self, files: files.to_vec(), running: None };
         let mut found = Description { is_project: true, ..Description::default() };
         let lines = Lines::read(files);
         let Some((model, origin)) = source.model_after(&mut found, before).await else {
@@ -56,7 +55,13 @@ impl Tool {
             Some(project) => {
                 let first = if before.project.is_empty() { &found.name } else { &before.project };
                 let container_names = project.origin.container_names.clone();
-                let origin = Origin { project: first.clone(), container_names, follows_start_first: true, ..origin };
+                let origin = Origin {
+                    project: first.clone(),
+                    container_names,
+                    follows_start_first: true,
+                    variables: None,
+                    ..origin
+                };
                 let mut project = Project { origin, ..project };
                 origin::keep_network_names(&mut project, &found.name);
                 found.define(&Contents::Project(project))
@@ -99,7 +104,7 @@ impl Source<'_> {
             }
         }
         if !unset.is_empty() {
-            let hint = "Set them in .env or in a file named by COMPOSE_ENV_FILES, or write $$ for a dollar sign";
+            let hint = "Set them in .env or in the file that --variables names, or write $$ for a dollar sign";
             found.warn(
                 COMPOSE_WARNING,
                 format!("unset variables default to an empty string: {}", unset.join(", ")),
@@ -176,8 +181,12 @@ impl Source<'_> {
 
     /// Returns the values that the tool sees for these environment variables. A model does not contain those values, so
     /// the tool is asked to resolve a dummy service that references the variables.
-    async fn values(&self, names: &[&str]) -> Result<Value, ToolError> {
-        let requested: Object = names.iter().map(|name| ((*name).to_owned(), Value::Null)).collect();
+    pub(super) async fn values(&self, names: &[&str]) -> Result<Value, ToolError> {
+        self.interpolate(names.iter().map(|name| ((*name).to_owned(), Value::Null)).collect()).await
+    }
+
+    /// Resolves a mapping as the tool would resolve a service's `environment`.
+    pub(super) async fn interpolate(&self, requested: Object) -> Result<Value, ToolError> {
         if requested.is_empty() {
             return Ok(Value::Null);
         }
@@ -214,7 +223,7 @@ impl Source<'_> {
         if let Some((name, directory)) = &self.running {
             arguments.extend([format!("--project-name={name}").into(), option("--project-directory", directory)]);
         }
-        arguments.extend(self.env_files.iter().map(|file| option("--env-file", file)));
+        arguments.extend(self.tool.variable_options());
         arguments.extend(files.iter().map(|file| option("--file", file)));
         arguments
     }

@@ -19,6 +19,7 @@ use super::{
     project::{is_one_off, keep_finished, scale},
     shell,
     tool::Tool,
+    variables::VariableFiles,
 };
 use crate::workload::docker::{
     definition::contents::{Contents, Project, members},
@@ -95,7 +96,9 @@ pub(crate) async fn describe(tool: &Tool, name: &str, all: &[Member], is_podman:
         return found;
     }
     let lines = Lines::read(&files);
-    let source = Source { tool, files, running: Some((name, directory)), env_files };
+    let variable_files = VariableFiles::new(&directory, &env_files);
+    let tool = &tool.with_variable_files(env_files);
+    let source = Source { tool, files, running: Some((name, directory)) };
     let Some(mut model) = source.model(&mut found, &[]).await else { return found };
     // The labels do not record which profiles were enabled. If a running service is missing from the model, read the
     // files again with all profiles enabled.
@@ -121,6 +124,10 @@ pub(crate) async fn describe(tool: &Tool, name: &str, all: &[Member], is_podman:
     select(&mut found, &mut model, all);
     let origin = Origin { finished, ..origin::from_running(&source.files, &full, &model) };
     let Some(project) = source.project(&mut found, &model, &lines).await else { return found };
+    match source.variable_usage(&variable_files, &found).await {
+        Ok(usage) => found.variables = Some(usage.sources(None, false)),
+        Err(error) => source.add_tool_error(&mut found, error),
+    }
     // The project directory is on this host, so the sources that Compose resolved are correct.
     for entry in found.mounted.mounts.iter_mut().filter(|entry| entry.mount.origin != MountOrigin::Anonymous) {
         entry.state = SourceState::Fixed;

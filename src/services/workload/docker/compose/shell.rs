@@ -52,7 +52,7 @@ impl Source<'_> {
         let aliased = format!("{ROOT_ALIAS}{directory}");
         let option = format!("--project-directory={ROOT_ALIAS}{directory}");
         let running = self.running.as_ref().map(|(name, _)| (*name, PathBuf::from(&aliased)));
-        let again = Source { tool: self.tool, files: self.files.clone(), running, env_files: self.env_files.clone() };
+        let again = Source { tool: self.tool, files: self.files.clone(), running };
         let other = again.model(found, &[options, &[option.as_str()]].concat()).await?;
         for (service, volume) in binds(&other) {
             if let Some(path) = text(&volume["source"]).strip_prefix(ROOT_ALIAS) {

@@ -3,7 +3,7 @@
 use std::{
     collections::BTreeSet,
     env,
-    ffi::OsString,
+    ffi::{OsStr, OsString},
     io,
     path::{Path, PathBuf},
     process::Stdio,
@@ -46,8 +46,8 @@ const OUTPUT_BYTES_MAX: u64 = 8 << 20;
 const TRANSIENT_MESSAGES: [&str; 6] =
     ["Conflict.", "already exists", "Cannot connect", "connection reset", "during connect", "failed to connect"];
 
-/// A stand-in for the value of a variable. It is valid as text, as a number and as a port.
-const PLACEHOLDER: &str = "1";
+/// The environment variable that lists the files that Compose reads instead of `.env`.
+pub const ENV_FILES: &str = "COMPOSE_ENV_FILES";
 
 /// This host's Compose tool. It is located on each use, so it can be installed while the node is running.
 #[derive(Clone, Debug)]
@@ -55,8 +55,10 @@ pub struct Tool {
     configured: Option<PathBuf>,
     /// Whether the containers will run on a different machine.
     pub(super) is_remote: bool,
-    /// The variables that are set to [`PLACEHOLDER`] while reading a project.
-    placeholders: Vec<String>,
+    /// The files that the tool reads instead of the project's `.env`.
+    variable_files: Vec<PathBuf>,
+    /// The variables that are set to an empty value while reading a project.
+    empty_variables: Vec<String>,
 }
 
 /// An error from running the tool. The messages never contain values from a project's files.
@@ -77,7 +79,7 @@ pub(super) const INSTALL: &str = "Install Docker Compose 2 or later, or set work
 
 impl Tool {
     pub const fn new(configured: Option<PathBuf>) -> Self {
-        Self { configured, is_remote: false, placeholders: Vec::new() }
+        Self { configured, is_remote: false, variable_files: Vec::new(), empty_variables: Vec::new() }
     }
 
     /// Sets whether the tool runs on a machine outside the cluster. If it does, that machine's proxy settings are not
@@ -88,9 +90,30 @@ impl Tool {
         Self { is_remote, ..self }
     }
 
-    /// Returns a tool that reads projects with a placeholder in each of these variables.
-    pub(super) fn with_placeholders(&self, placeholders: Vec<String>) -> Self {
-        Self { placeholders, ..self.clone() }
+    /// Returns a tool that reads variables from these files, or from the project's `.env` if there are none.
+    #[must_use]
+    pub fn with_variable_files(&self, variable_files: Vec<PathBuf>) -> Self {
+        Self { variable_files, ..self.clone() }
+    }
+
+    /// Returns a tool that reads projects with an empty value in each of these variables.
+    pub(super) fn with_empty_variables(&self, empty_variables: Vec<String>) -> Self {
+        Self { empty_variables, ..self.clone() }
+    }
+
+    /// The options that select the variables files.
+    pub(super) fn variable_options(&self) -> impl Iterator<Item = OsString> {
+        self.variable_files.iter().map(|file| option("--env-file", file))
+    }
+
+    /// Sets [`ENV_FILES`] to the variables files, so that a service's `env_file` can refer to them.
+    fn export_variable_files(&self, command: &mut std::process::Command) {
+        if self.variable_files.is_empty() {
+            command.env_remove(ENV_FILES);
+        } else {
+            let files: Vec<_> = self.variable_files.iter().map(|file| file.as_os_str()).collect();
+            command.env(ENV_FILES, files.join(OsStr::new(",")));
+        }
     }
 
     /// Builds the images of these services with this machine's engine.
@@ -102,6 +125,8 @@ impl Tool {
             },
         )?;
         let mut command = std::process::Command::new(program);
+        self.export_variable_files(&mut command);
+        command.args(self.variable_options());
         command.args(files.iter().map(|file| option("--file", file))).arg("build").args(services);
         run_build(command, platform)
     }
@@ -125,11 +150,13 @@ impl Tool {
     /// environment.
     pub(super) async fn read(&self, words: &[OsString], input: &str, has_shell: bool) -> Result<ToolOutput, ToolError> {
         let mut command = Command::new(self.find()?);
-        if !has_shell {
+        if has_shell {
+            self.export_variable_files(command.as_std_mut());
+        } else {
             let kept = ["HOME", "PATH"].into_iter().filter_map(|name| Some((name, env::var_os(name)?)));
             command.env_clear().envs(kept);
         }
-        command.envs(self.placeholders.iter().map(|name| (name, PLACEHOLDER)));
+        command.envs(self.empty_variables.iter().map(|name| (name, "")));
         command.env_remove("DOCKER_CONTEXT").env("DOCKER_HOST", "unix:///dev/null").args(words);
         self.finish(command, input, READ_TIMEOUT).await
     }
