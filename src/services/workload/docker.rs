@@ -16,6 +16,7 @@
 //! - [`definition`], [`compose`]: the stored descriptions that containers are created from
 //! - `obstacles`: finds settings that prevent a container from becoming a workload
 //! - `project`: the names, networks and records of a Compose project
+//! - `log_limit`: log rotation
 //! - `template`: copies a container
 //! - [`images`]: pins images and transfers them to this host
 //! - [`mounts`]: volumes and bind mounts
@@ -35,6 +36,7 @@ pub mod fence;
 mod foreign;
 pub mod images;
 mod inspect;
+mod log_limit;
 #[doc(hidden)]
 pub mod mounts;
 pub mod names;

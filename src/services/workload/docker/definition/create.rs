@@ -17,6 +17,7 @@ use crate::workload::docker::{
     compose::{Tool, replica},
     images::inspect_image,
     inspect::{items, text},
+    log_limit,
     mounts::request as mounts,
     names::{COMPOSE_PROJECT, COMPOSE_SERVICE, GATE_MOUNT, ROOT_GATE_MOUNT},
 };
@@ -63,7 +64,7 @@ async fn container(client: &Client, cloned: &Cloned, setup: &Setup<'_>) -> Resul
     if settings.group.is_some() && settings.user.is_none() && !cloned.config.contains_key("User") {
         image = inspect_image(client, setup.image(ONLY_SERVICE)?).await?.unwrap_or_default();
     }
-    let request = request::container(cloned, setup, text(&image["Config"]["User"]))?;
+    let mut request = request::container(cloned, setup, text(&image["Config"]["User"]))?;
     let host = &request["HostConfig"];
     let requested = items(&host["Mounts"]).iter().map(|mount| text(&mount["Target"]));
     let requested = requested.chain(items(&host["Binds"]).iter().filter_map(|bind| text(bind).split(':').nth(1)));
@@ -71,17 +72,14 @@ async fn container(client: &Client, cloned: &Cloned, setup: &Setup<'_>) -> Resul
     mounts::check_image(client, setup, ONLY_SERVICE, &requested).await?;
     mounts::prepare(client, setup, ONLY_SERVICE, &cloned.mounted_files).await?;
     add_networks(client, &cloned.networks, setup).await?;
-    let name = escaped(&setup.name);
-    let response = client.send(Request::post(format!("/containers/create?name={name}")).json(&request)).await?;
-    // Podman reports a name conflict with a different status.
-    if response.status != StatusCode::CONFLICT && !response.message().contains("already in use") {
-        response.success()?;
-    }
-    let created = find(client, &format!("/containers/{name}/json")).await?.ok_or_else(|| {
-        EngineError::new(EngineErrorKind::Unanswered, format!("the engine is still creating {}", setup.name))
-    })?;
-    if !setup.owns(&created["Config"]["Labels"]) {
-        return Err(foreign_container_error(&setup.name));
+    let mut created = create_or_find(client, &request, setup).await?;
+    // Only a created container shows whether the engine limits logs by default, and its settings cannot be changed.
+    if created["State"]["Status"] == "created"
+        && let Some(limited) = log_limit::limited(&created["HostConfig"]["LogConfig"])
+    {
+        client.delete(&format!("/containers/{}", escaped(text(&created["Id"])))).await?;
+        request["HostConfig"]["LogConfig"] = limited;
+        created = create_or_find(client, &request, setup).await?;
     }
     check(&created, setup)?;
     let ignored = request::ignored(&request, &created);
@@ -100,6 +98,23 @@ async fn container(client: &Client, cloned: &Cloned, setup: &Setup<'_>) -> Resul
         }
     }
     Ok(())
+}
+
+/// Creates the replica's only container unless it exists, and inspects it.
+async fn create_or_find(client: &Client, request: &Value, setup: &Setup<'_>) -> Result<Value, EngineError> {
+    let name = escaped(&setup.name);
+    let response = client.send(Request::post(format!("/containers/create?name={name}")).json(request)).await?;
+    // Podman reports a name conflict with a different status.
+    if response.status != StatusCode::CONFLICT && !response.message().contains("already in use") {
+        response.success()?;
+    }
+    let created = find(client, &format!("/containers/{name}/json")).await?.ok_or_else(|| {
+        EngineError::new(EngineErrorKind::Unanswered, format!("the engine is still creating {}", setup.name))
+    })?;
+    if !setup.owns(&created["Config"]["Labels"]) {
+        return Err(foreign_container_error(&setup.name));
+    }
+    Ok(created)
 }
 
 /// Creates a model's services with the Compose tool, under a project name that is unique to the replica. Returns the

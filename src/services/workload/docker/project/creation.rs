@@ -29,6 +29,7 @@ use crate::workload::docker::{
         create::{self, Setup},
     },
     inspect::{SHORT_ID, items, text},
+    log_limit,
     mounts::request as mounts,
     names::{
         COMPOSE_HASH, COMPOSE_NEEDS, COMPOSE_NUMBER, COMPOSE_PROJECT, COMPOSE_SERVICE, DRAFT, NAME, Names,
@@ -96,6 +97,7 @@ impl Creation<'_> {
             // Let the Compose tool create the containers directly on Podman. Podman reports settings in a different
             // form than it accepts them, so a copy of a template could lose a setting, or the mount that fences it.
             services::retain_services(&mut model, &part, &all);
+            log_limit::limit_services(&mut model, text(&client.get("/info").await?["LoggingDriver"]));
             return create::project(client, tool, &project, &model, &setup.name, setup).await.map(drop);
         }
 
@@ -145,7 +147,7 @@ impl Creation<'_> {
                 (TRAEFIK_DIGEST, service.traefik_digest.clone()),
             ];
             labels.extend(project.origin.hashes.get(name).map(|hash| (COMPOSE_HASH, hash.clone())));
-            let body = request(template, stored, &labels, endpoints.first());
+            let body = request(template, &labels, endpoints.first());
             let draft = format!("{}{DRAFT}-{name}-{number}", self.setup.name);
             id = template::create(self.client, &draft, &body, further).await?;
             create::check(&self.client.get(&format!("/containers/{}/json", escaped(&id))).await?, self.setup)?;
@@ -207,9 +209,8 @@ fn endpoints(template: &Value) -> Vec<(String, Value)> {
     all
 }
 
-/// Builds the body of `POST /containers/create` for a copy with extra labels. `stored` is the service's stored
-/// settings.
-fn request(template: &Value, stored: &Object, labels: &[(&str, String)], first: Option<&(String, Value)>) -> Value {
+/// Builds the body of `POST /containers/create` for a copy with extra labels.
+fn request(template: &Value, labels: &[(&str, String)], first: Option<&(String, Value)>) -> Value {
     let (mut config, mut host) = template::settings(template);
     // The engine added these settings itself, and rejects them in a request for a container that shares a namespace.
     let shares_network = text(member(&host, "NetworkMode")).starts_with("container:");
@@ -223,12 +224,8 @@ fn request(template: &Value, stored: &Object, labels: &[(&str, String)], first: 
     for (key, value) in labels {
         object_at(&mut config, "Labels").insert((*key).to_owned(), json!(value));
     }
-    // Docker does not rotate logs by default, so add a size limit unless the service or the engine configures logging.
-    // The engine's own log settings, if there are any, show up in the template.
-    let log = member(&host, "LogConfig");
-    if log["Type"] == "json-file" && !is_set(&log["Config"]) && !is_set(member(stored, "logging")) {
-        let bounded = json!({ "Type": "json-file", "Config": { "max-size": "10m", "max-file": "3" } });
-        host.insert("LogConfig".to_owned(), bounded);
+    if let Some(limited) = log_limit::limited(member(&host, "LogConfig")) {
+        host.insert("LogConfig".to_owned(), limited);
     }
     if let Some((network, endpoint)) = first {
         config.insert("NetworkingConfig".to_owned(), json!({ "EndpointsConfig": { network: endpoint } }));
@@ -241,12 +238,12 @@ fn request(template: &Value, stored: &Object, labels: &[(&str, String)], first: 
 mod tests {
     use super::*;
 
-    fn inspected(log: &Value) -> Value {
+    fn inspected() -> Value {
         json!({
             "Id": "0123456789abcdef",
             "Name": "/shop-7-owner_draft-web-1",
             "Config": { "Hostname": "0123456789ab", "Entrypoint": ["/init"], "Labels": { COMPOSE_PROJECT: "draft" } },
-            "HostConfig": { "NetworkMode": "shop_front", "LogConfig": log },
+            "HostConfig": { "NetworkMode": "shop_front" },
             "NetworkSettings": { "Networks": {
                 "shop_back": { "Aliases": ["0123456789ab", "web"], "IPAMConfig": { "IPv4Address": "10.5.0.9" } },
                 "shop_front": { "Aliases": ["shop-7-owner_draft-web-1", "web"], "Links": null, "NetworkID": "n" },
@@ -256,30 +253,14 @@ mod tests {
 
     #[test]
     fn copy_gets_project_labels_and_drops_template_names() {
-        let template = inspected(&Value::Null);
+        let template = inspected();
         let joined = endpoints(&template);
         let back = json!({ "Aliases": ["web"], "IPAMConfig": { "IPv4Address": "10.5.0.9" } });
         assert_eq!(json!(joined), json!([["shop_front", { "Aliases": ["web"] }], ["shop_back", back]]));
-        let body = request(&template, &Object::new(), &[(COMPOSE_PROJECT, "shop".to_owned())], joined.first());
+        let body = request(&template, &[(COMPOSE_PROJECT, "shop".to_owned())], joined.first());
         assert_eq!(body["Labels"], json!({ COMPOSE_PROJECT: "shop" }));
         assert_eq!(body["NetworkingConfig"], json!({ "EndpointsConfig": { "shop_front": { "Aliases": ["web"] } } }));
         assert_eq!(body.get("Hostname"), None);
-    }
-
-    #[test]
-    fn limits_log_size_unless_engine_or_project_configures_logging() {
-        let plain = json!({ "Type": "json-file", "Config": {} });
-        for (log, logging, is_bounded) in [
-            (plain.clone(), Value::Null, true),
-            (plain, json!({ "driver": "json-file" }), false),
-            (json!({ "Type": "json-file", "Config": { "max-size": "1g" } }), Value::Null, false),
-            (json!({ "Type": "journald", "Config": {} }), Value::Null, false),
-        ] {
-            let mut stored = Object::new();
-            stored.insert("logging".to_owned(), logging);
-            let body = request(&inspected(&log), &stored, &[], None);
-            assert_eq!(body["HostConfig"]["LogConfig"] != log, is_bounded, "{log}");
-        }
     }
 
     #[test]
