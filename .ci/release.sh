@@ -48,6 +48,7 @@ prepare_tests() {
     provide_mysql
     provide_backup_tools
     provide_traefik
+    provide_podman
     if [ -z "${POSTROAD_NEWER_ENGINE:-}" ]; then
         .ci/newer-engine "$target/newer-engine"
         export POSTROAD_NEWER_ENGINE=$target/newer-engine/programs

@@ -185,6 +185,21 @@ provide_traefik() {
     micromamba create --yes --quiet --prefix "$own" --channel conda-forge traefik
 }
 
+# Debian's Podman cannot change a restart policy.
+provide_podman() {
+    local own=$HOME/.cache/postroad-podman
+    export PATH="$PATH:$own/commands"
+    if command -v podman-newest >/dev/null; then
+        return
+    elif ! command -v micromamba >/dev/null; then
+        echo "podman-newest is missing; put it on the PATH, or install micromamba, which then fetches it" >&2
+        exit 1
+    fi
+    micromamba create --yes --quiet --prefix "$own" --channel conda-forge 'podman>=5.1' netavark
+    mkdir -p "$own/commands"
+    ln -sf ../bin/podman "$own/commands/podman-newest"
+}
+
 # Installed once, in the user's home. It runs for a second but takes minutes to build, so prefer a prebuilt binary.
 provide_cargo_deny() {
     local own=$HOME/.cache/postroad-cargo-deny

@@ -30,6 +30,7 @@ use postroad_test_support::{
         EngineEnv,
         engine::{self, Engine, Product, compose_tool},
         image::Image,
+        newer,
     },
     hosts::WAIT_TIMEOUT,
     workloads::node_of,
@@ -228,6 +229,37 @@ fn podman_container_is_cloned_on_either_engine() {
         let clone = env.engine(host).inspect("shop-1-owner");
         assert!(clone["Config"]["Env"].as_array().unwrap().contains(&json!("COLOR=blue")), "{clone}");
         assert_ne!(clone["Config"]["Hostname"], home.inspect("web")["Config"]["Hostname"]);
+    }
+}
+
+#[test]
+fn container_and_project_with_restart_policies_are_adopted_on_podman_5() {
+    let Some(mut env) = compose_tool().and(newer::podman()).and_then(|podman| EngineEnv::with(&[podman])) else {
+        return;
+    };
+    env.start_fleet();
+    env.load(&Image::web("web:1", "one"));
+    let engine = env.engine(0);
+    let body = json!({ "Image": "localhost/web:1", "HostConfig": { "RestartPolicy": { "Name": "on-failure", "MaximumRetryCount": 3 } } });
+    let created = engine.api("POST", "/containers/create?name=web", &body);
+    let started = engine.api("POST", "/containers/web/start", &Value::Null);
+    assert_eq!((created.0, started.0), (201, 204), "{created:?} {started:?}");
+    fs::create_dir(engine.path("shop")).unwrap();
+    fs::write(engine.path("shop/compose.yaml"), "services: { web: { image: 'localhost/web:1', restart: always } }")
+        .unwrap();
+    engine.run("cd shop; docker-compose up --detach --pull never");
+
+    for (name, container) in [("web", "web"), ("shop", "shop-web-1")] {
+        let state = || {
+            let inspected = engine.inspect(container);
+            (inspected["State"]["Pid"].clone(), inspected["HostConfig"]["RestartPolicy"].clone())
+        };
+        let before = state();
+        env.hosts.cli(0, &format!("workload adopt {name} --on ams-1 --port 80 --yes")).done();
+        let (pid, policy) = state();
+        assert_eq!((&pid, &policy["Name"]), (&before.0, &json!("no")), "{name}");
+        env.hosts.cli(0, &format!("workload disable {name} --yes")).done();
+        assert_eq!(state(), before, "{name}");
     }
 }
 

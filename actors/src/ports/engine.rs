@@ -260,8 +260,10 @@ pub struct EngineInfo {
     /// The platform in image notation, such as `linux/amd64`.
     pub platform: String,
     pub cgroup_driver: CgroupDriver,
-    /// Podman 4 cannot change a restart policy, and runs health checks only under systemd.
+    /// Podman runs health checks only under systemd, and reports many settings differently.
     pub is_podman: bool,
+    /// Whether the engine cannot change the restart policy of an existing container, like Podman before 5.1.
+    pub has_fixed_restart_policies: bool,
 }
 
 /// What manages the engine's cgroups.
@@ -448,6 +450,8 @@ impl Container {
 pub struct ContainerHealth {
     /// `None` while the container is still starting.
     pub is_healthy: Option<bool>,
+    /// The number of consecutive checks that have failed.
+    pub failures: u64,
     /// The output of the last check.
     pub output: String,
     /// The time since the last check finished, or since the container started if there was no check.

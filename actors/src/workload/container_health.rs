@@ -84,6 +84,7 @@ mod tests {
     fn running(health: Option<(Option<bool>, u64)>) -> Container {
         let health = health.map(|(is_healthy, age)| ContainerHealth {
             is_healthy,
+            failures: 0,
             output: "password".to_owned(),
             age: Duration::from_secs(age),
             age_max: Duration::from_mins(1),

@@ -328,6 +328,9 @@ impl Engine {
             Product::Podman => {
                 let mut command = self.command("podman");
                 command.env("CONTAINERS_CONF", self.path("containers.conf")).arg("--root").arg(self.path("data"));
+                if let Some(programs) = &self.setup.programs {
+                    command.env("CONTAINERS_HELPER_BINARY_DIR", programs.with_file_name("lib/podman"));
+                }
                 command.args(["system", "service", "--time", "0", &address]);
                 command
             }

@@ -4,11 +4,13 @@
 //! If `POSTROAD_IMAGE_STORE` is set, every host that would run this machine's Docker runs the newer engine instead.
 //! With `containerd`, all hosts use the containerd image store. With `mixed`, even-numbered hosts use the classic
 //! store.
+//!
+//! Podman 5 comes from conda-forge, and is on the `PATH` as `podman-newest`.
 
 use std::{env, path::PathBuf};
 
 use super::engine::{Product, Setup};
-use crate::skip::skip;
+use crate::{programs, skip::skip};
 
 #[derive(Clone, Copy, Debug)]
 pub enum ImageStore {
@@ -23,6 +25,13 @@ pub fn setup(store: ImageStore) -> Option<Setup> {
         return None;
     };
     Some(with_engine(Setup::default(), programs, store))
+}
+
+/// The setup of a host with Podman 5.1 or later. If that is unavailable, prints a skip notice and returns `None`.
+pub fn podman() -> Option<Setup> {
+    let link = programs::find(&["podman-newest"])?.remove(0);
+    let directory = link.canonicalize().unwrap().parent().unwrap().to_owned();
+    Some(Setup { product: Product::Podman, programs: Some(directory), ..Setup::default() })
 }
 
 /// Changes a host's setup to use the engine that the environment variables select.

@@ -16,6 +16,7 @@
 //! - `records`: the states of each container and each service
 //! - `observe`: processes the engine's list of containers, and finds those that must be removed
 //! - `exits`: handles exits, engine errors and health check results
+//! - `start_period`: the time that a new container has to become ready
 //! - `stops`: interrupted runs, and services that stay stopped
 //! - `finished`: services that run to completion
 //! - `foreign`: containers that someone else created for a service
@@ -34,6 +35,7 @@ mod observe;
 mod overlap;
 mod records;
 mod standing;
+mod start_period;
 mod steps;
 mod stops;
 mod switch;

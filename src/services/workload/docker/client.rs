@@ -277,6 +277,7 @@ impl Client {
             platform: format!("{}/{}", text("Os"), text("Arch")),
             cgroup_driver: if is_systemd { CgroupDriver::Systemd } else { CgroupDriver::Cgroupfs },
             is_podman,
+            has_fixed_restart_policies: is_podman && !version::podman_changes_restart_policies(text("Version")),
         })
     }
 

@@ -1,5 +1,5 @@
 //! Runs the health check of a newly started container until it first passes. The engine waits a full interval before
-//! its own first check, which can take minutes.
+//! its own first check, which can take minutes. It waits just as long after it has declared a slow starter unhealthy.
 
 use std::{
     collections::BTreeMap,
@@ -8,7 +8,8 @@ use std::{
     time::Duration,
 };
 
-use postroad_actors::ports::engine::{Container, EngineError, WakeFuture};
+use postroad_actors::ports::engine::{Container, ContainerHealth, EngineError, WakeFuture};
+use postroad_cluster::workload::check_plan::PERIOD_SECONDS_MAX;
 use postroad_runtime::locks::lock;
 use serde_json::Value;
 use tokio::{
@@ -29,6 +30,13 @@ use crate::workload::tcp_table::listeners_of;
 const PAUSE_MIN: Duration = Duration::from_millis(250);
 const PAUSE_MAX: Duration = Duration::from_secs(2);
 
+/// The delay is also at least this fraction of the time since the first check, so that a container that never becomes
+/// healthy is checked less and less often.
+const PAUSE_FRACTION: u32 = 60;
+
+/// How long a container that the engine reports as unhealthy is still checked. No start period is longer.
+const UNHEALTHY_CHECKED_FOR: Duration = Duration::from_secs(PERIOD_SECONDS_MAX as u64);
+
 /// How long to postpone checks for a container that exposes a port but is not listening yet. This matches the engine's
 /// default interval.
 ///
@@ -48,10 +56,25 @@ const HEALTH_POLL_INTERVAL: Duration = Duration::from_secs(30);
 /// A container's ID and the start time of its current run.
 type Run = (String, String);
 
+/// A check that the node ran itself, and that passed.
+#[derive(Clone, Copy)]
+struct EarlyPass {
+    /// The number of the engine's own checks that had failed before.
+    failures: u64,
+}
+
+impl EarlyPass {
+    /// Whether the pass still counts. One more of the engine's checks may fail, because it may have been running
+    /// already.
+    fn overrides(self, health: &ContainerHealth) -> bool {
+        health.is_healthy.is_none() || health.failures <= self.failures.saturating_add(1)
+    }
+}
+
 pub(super) struct EarlyChecks {
     client: Client,
-    /// The runs that the engine has no health result for yet, and whether each has passed an early check.
-    runs: Mutex<BTreeMap<Run, bool>>,
+    /// The runs that have not passed one of the engine's own checks yet, each with its early pass if it has one.
+    runs: Mutex<BTreeMap<Run, Option<EarlyPass>>>,
     passes: watch::Sender<()>,
 }
 
@@ -65,16 +88,20 @@ impl EarlyChecks {
         for container in containers {
             let Some(pid) = container.pid() else { continue };
             let hosts = hosts_to_be_pinned(container);
-            let Some(health) = container.health.as_mut().filter(|health| health.is_healthy.is_none()) else { continue };
+            let Some(health) = &mut container.health else { continue };
             let run = (container.id.clone(), container.run.clone());
             let mut runs = lock(&self.runs);
-            match runs.get(&run).copied() {
-                Some(true) => health.is_healthy = Some(true),
-                Some(false) => {}
-                None => {
-                    runs.insert(run.clone(), false);
+            if health.is_healthy == Some(true) {
+                runs.remove(&run);
+                continue;
+            }
+            match runs.get(&run) {
+                Some(Some(pass)) if pass.overrides(health) => health.is_healthy = Some(true),
+                None if health.is_healthy.is_none() => {
+                    runs.insert(run.clone(), None);
                     tokio::spawn(Arc::clone(self).check(run, pid, hosts));
                 }
+                Some(_) | None => {}
             }
         }
     }
@@ -91,36 +118,47 @@ impl EarlyChecks {
 
     async fn check(self: Arc<Self>, run: Run, pid: u32, hosts: Option<PathBuf>) {
         let started = Instant::now();
-        while let Some(config) = self.config_if_health_pending(&run).await {
+        while let Some(inspected) = self.inspect_if_unready(&run, started).await {
+            let config = &inspected["Config"];
             let is_due = !is_set(&config["ExposedPorts"]) || listens(pid) || started.elapsed() >= LISTEN_WAIT;
             let is_pinned = hosts.as_deref().is_none_or(pins::are_written) || started.elapsed() >= PIN_WAIT;
-            if is_due && is_pinned && self.passes_now(&run.0, &config).await {
-                lock(&self.runs).insert(run.clone(), true);
+            if is_due && is_pinned && self.passes_now(&run.0, config).await {
+                let failures = inspected["State"]["Health"]["FailingStreak"].as_u64().unwrap_or(0);
+                if let Some(pass) = lock(&self.runs).get_mut(&run) {
+                    *pass = Some(EarlyPass { failures });
+                }
                 self.passes.send_replace(());
                 break;
             }
-            sleep((started.elapsed() / 10).clamp(PAUSE_MIN, PAUSE_MAX)).await;
+            let elapsed = started.elapsed();
+            sleep((elapsed / 10).clamp(PAUSE_MIN, PAUSE_MAX).max(elapsed / PAUSE_FRACTION)).await;
         }
-        while self.config_if_health_pending(&run).await.is_some() {
+        while self.inspect_if_unready(&run, started).await.is_some() {
             sleep(HEALTH_POLL_INTERVAL).await;
         }
         lock(&self.runs).remove(&run);
     }
 
-    /// Returns the container's `Config` if this run is still going and the engine has no health result yet.
-    async fn config_if_health_pending(&self, (id, started): &Run) -> Option<Value> {
-        loop {
+    /// Inspects the container if this run is still going and has not passed one of the engine's own checks.
+    async fn inspect_if_unready(&self, run: &Run, first_check: Instant) -> Option<Value> {
+        let (id, started) = run;
+        while lock(&self.runs).contains_key(run) {
             match self.client.get(&format!("/containers/{}/json", escaped(id))).await {
                 Ok(inspected) => {
                     let state = &inspected["State"];
                     let is_same_run = state["Running"] == true && state["StartedAt"] == started.as_str();
-                    let is_awaiting = is_same_run && state["Health"]["Status"] == "starting";
-                    return is_awaiting.then(|| inspected["Config"].clone());
+                    let is_unready = match text(&state["Health"]["Status"]) {
+                        "starting" => true,
+                        "unhealthy" => first_check.elapsed() < UNHEALTHY_CHECKED_FOR,
+                        _ => false,
+                    };
+                    return (is_same_run && is_unready).then_some(inspected);
                 }
                 Err(error) if error.is_transient() => sleep(PAUSE_MAX).await,
                 Err(_) => return None,
             }
         }
+        None
     }
 
     async fn passes_now(&self, container: &str, config: &Value) -> bool {
@@ -167,6 +205,16 @@ mod tests {
     use serde_json::json;
 
     use super::*;
+
+    #[test]
+    fn early_pass_counts_until_a_later_check_of_the_engine_has_failed() {
+        for (is_healthy, failures, expected) in
+            [(None, 9, true), (Some(false), 3, true), (Some(false), 4, true), (Some(false), 5, false)]
+        {
+            let health = ContainerHealth { is_healthy, failures, ..ContainerHealth::default() };
+            assert_eq!(EarlyPass { failures: 3 }.overrides(&health), expected, "{health:?}");
+        }
+    }
 
     #[test]
     fn health_check_command_matches_what_the_engine_would_run() {

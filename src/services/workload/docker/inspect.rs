@@ -185,6 +185,7 @@ fn health(inspected: &Value, now: OffsetDateTime) -> Option<ContainerHealth> {
     let span = |key: &str| check[key].as_u64().filter(|nanos| *nanos > 0).map_or(HEALTH_DEFAULT, Duration::from_nanos);
     Some(ContainerHealth {
         is_healthy,
+        failures: state["Health"]["FailingStreak"].as_u64().unwrap_or(0),
         output: text(&last["Output"]).trim().to_owned(),
         age: (now - since).try_into().unwrap_or_default(),
         age_max: (span("Interval") + span("Timeout")) * 2 + HEALTH_LATE_MAX,
@@ -230,6 +231,7 @@ mod tests {
         });
         let expected = ContainerHealth {
             is_healthy: Some(true),
+            failures: 0,
             output: "ok".to_owned(),
             age: Duration::from_secs(50),
             age_max: Duration::from_secs(16),

@@ -16,10 +16,6 @@ use crate::ports::{
     services::{Condition, RestartPolicy, Service, StartBlocker},
 };
 
-/// How long a service may keep exiting while it waits for another service that started with it. If the service's
-/// version is in fact broken, its rollback is delayed by this much.
-const SETTLES_WITHIN: Duration = Duration::from_secs(30);
-
 /// The minimum delay after the engine rejects a call. A rejected call costs the engine more than an exit.
 const REFUSED_PAUSE_MIN: Duration = Duration::from_secs(1);
 
@@ -167,17 +163,6 @@ impl Services {
             _ if is_out_of_memory => Some(format!("its service {name} ran out of memory, and the kernel killed it")),
             _ => Some(format!("its service {name} stopped with exit status {status}")),
         }
-    }
-
-    /// Whether a service may have exited only because another service that started with it is not ready yet. Many
-    /// projects rely on a restart policy for that instead of `depends_on`.
-    fn may_have_started_early(&self, now: MonotonicTime, service: &Service) -> bool {
-        let is_starting = |other: &Service| {
-            let record = self.service_records.get(&other.name);
-            other.name != service.name && record.is_some_and(|record| record.is_on_trial && record.failures == 0)
-        };
-        let limit = self.timing.start_period.unwrap_or(SETTLES_WITHIN);
-        service.restart.is_some() && now.duration_since(self.began) < limit && self.all.iter().any(is_starting)
     }
 
     /// Records a fault, and reports it as a failure if this version started the service and the service was not already

@@ -43,6 +43,8 @@ impl Services {
         self.resume_replaced(now);
         self.drop_ended_from_overlaps();
         self.clear_ended_stops();
+        self.defer_unhealthy_results(now);
+        self.note_starting_services(now);
         for container in self.containers.clone() {
             self.note_state(now, &container);
         }

@@ -46,6 +46,8 @@ pub(super) struct ContainerRecord {
     /// Whether it is an adopted container that had already exited when this worker first saw it. Its dependents were
     /// replaced when it exited, and must not be replaced again.
     pub(super) had_ended: bool,
+    /// Whether the engine reports it as unhealthy, but it is still in its start period.
+    pub(super) is_result_deferred: bool,
     /// Its stop timeout. It is kept here because an update may remove its service from the plan.
     pub(super) grace: Option<Duration>,
     /// Identifies its run (by start time) at the latest inspection.
@@ -155,7 +157,9 @@ pub(super) struct ServiceRecord {
     pub(super) fault: Option<String>,
     /// What its report says about a container that someone else created for it. This is not a fault.
     pub(super) foreign_warning: Option<String>,
-    /// Whether its new containers have passed the workload's health check during the overlap.
+    /// When it was last seen running in its start period without being ready.
+    pub(super) last_seen_starting: Option<MonotonicTime>,
+    /// Whether its new containers have passed the workload's health check.
     pub(super) has_passed: bool,
     /// When the start period of its new containers began during the overlap.
     pub(super) unready_since: Option<MonotonicTime>,

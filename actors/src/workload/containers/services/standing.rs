@@ -18,12 +18,17 @@ use crate::ports::{
 };
 
 /// How long services may wait for each other. It allows for a migration, and ends before a rollout counts as stalled.
-pub(super) const ORDER_MAX: Duration = Duration::from_mins(10);
+const ORDER_MAX: Duration = Duration::from_mins(10);
 
 /// The reason shown for an update that is not waiting for any particular service.
 pub(super) const OUTDATED_STOP: &str = "its outdated services are being stopped";
 
 impl Services {
+    /// How long a service may wait for its dependencies, which get at least their start period.
+    pub(super) fn order_limit(&self) -> Duration {
+        ORDER_MAX.max(self.start_period())
+    }
+
     /// Whether a `depends_on` entry of `service` is met. An error describes why the other service can no longer meet
     /// it.
     fn is_met(&self, service: &Service, need: &Need) -> Result<bool, String> {
@@ -87,12 +92,12 @@ impl Services {
         }
         let Some(awaited) = awaited else { return self.awaits_command(name).then_some(StartBlocker::Command) };
         let waits = format!("the service {name} is waiting for {awaited}");
-        // Waiting for the pre-rollout command does not count toward `ORDER_MAX`, because it has its own timeout.
+        // Waiting for the pre-rollout command does not count toward the limit, because it has its own timeout.
         let is_behind_command = self.dependencies(name).iter().any(|other| self.awaits_command(other));
-        if is_behind_command || now.duration_since(self.began) < ORDER_MAX {
+        if is_behind_command || now.duration_since(self.began) < self.order_limit() {
             return Some(StartBlocker::Waiting(waits));
         }
-        Some(StartBlocker::Failed(format!("{waits} after more than {} minutes", ORDER_MAX.as_secs() / 60)))
+        Some(StartBlocker::Failed(format!("{waits} after more than {} minutes", self.order_limit().as_secs() / 60)))
     }
 
     /// Whether a service starts only after the pre-rollout command.
@@ -235,11 +240,11 @@ impl Services {
             let Some(at) = self.all.iter().position(|other| other.name == need.service) else { continue };
             let mut wait = bounds[at];
             if need.condition == Condition::Healthy {
-                wait = wait.saturating_add(self.all[at].verdict_within);
+                wait = wait.saturating_add(self.all[at].verdict_within.max(self.start_period()));
             }
             longest = longest.max(wait);
         }
-        longest.min(ORDER_MAX)
+        longest.min(self.order_limit())
     }
 
     fn report(&self, now: MonotonicTime, service: &Service, bound: Duration) -> Option<ServiceReport> {
@@ -281,8 +286,10 @@ impl Services {
     fn is_main_starting(&self) -> bool {
         let Some(main) = self.main.as_deref().and_then(|name| self.service(name)) else { return false };
         let is_first_try = self.service_records.get(&main.name).is_some_and(|record| record.failures == 0);
-        let awaits_verdict =
-            self.health_checks(&main.name).any(|health| health.is_healthy.is_none() && health.age <= health.age_max);
+        let awaits_verdict = self.desired(&main.name).any(|container| {
+            let is_pending = |health: &ContainerHealth| health.is_healthy.is_none() && health.age <= health.age_max;
+            container.health.as_ref().is_some_and(is_pending) && !self.is_result_deferred(container)
+        });
         self.timing.start_period.is_none() && is_first_try && awaits_verdict
     }
 

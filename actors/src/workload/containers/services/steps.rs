@@ -12,7 +12,7 @@ use std::{collections::BTreeSet, time::Duration};
 
 use postroad_core::{collect::Collect, time::MonotonicTime};
 
-use super::{GRACE_DEFAULT, Phase, Services, Step, is_missing_name, may_run, records::Lifecycle, standing::ORDER_MAX};
+use super::{GRACE_DEFAULT, Phase, Services, Step, is_missing_name, may_run, records::Lifecycle};
 use crate::ports::{
     engine::{Container, ContainerState},
     services::Part,
@@ -170,7 +170,10 @@ impl Services {
     fn time_limit(&self, container: &Container) -> Option<MonotonicTime> {
         match self.lifecycle(container) {
             // At this time, the wait for its dependencies times out.
-            Lifecycle::Unobserved => Some(self.began.saturating_add(ORDER_MAX)),
+            Lifecycle::Unobserved => Some(self.began.saturating_add(self.order_limit())),
+            Lifecycle::Running(uptime) if self.is_result_deferred(container) => {
+                Some(uptime.since.saturating_add(self.start_period()))
+            }
             Lifecycle::Running(uptime) => {
                 if let Some(since) = uptime.unhealthy_since {
                     // At this time, it has been unhealthy for too long and must be restarted.

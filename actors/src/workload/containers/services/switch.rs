@@ -9,9 +9,8 @@
 //! | is the main service | the workload's check has passed |
 //! | has no health check and does not serve the workload's port | it listens on the same ports as its old containers |
 
-use std::{collections::BTreeSet, time::Duration};
+use std::collections::BTreeSet;
 
-use postroad_cluster::workload::check_plan::START_PERIOD_SECONDS;
 use postroad_core::time::MonotonicTime;
 
 use super::{Services, records::Lifecycle, standing::OUTDATED_STOP};
@@ -99,7 +98,7 @@ impl Services {
         self.health_checks(service).any(|health| health.is_healthy.is_none())
     }
 
-    fn awaits_workload_check(&self, service: &str) -> bool {
+    pub(super) fn awaits_workload_check(&self, service: &str) -> bool {
         self.is_main(service) && self.service_records.get(service).is_some_and(|record| !record.has_passed)
     }
 
@@ -121,7 +120,7 @@ impl Services {
     /// Records a fault for a service once the start period of its new containers is over.
     fn note_unready(&mut self, now: MonotonicTime, service: &str, reason: &str) {
         let chosen = self.timing.start_period;
-        let period = chosen.unwrap_or_else(|| Duration::from_secs(START_PERIOD_SECONDS.into()));
+        let period = self.start_period();
         // The start period is not enforced here while a health check is pending, because checks have their own
         // timeouts.
         let is_checked = self.awaits_workload_check(service) || (self.awaits_own_check(service) && chosen.is_none());
@@ -161,11 +160,11 @@ impl Services {
         if overlap.former.is_empty() || self.rules.trial.is_zero() { Some(OUTDATED_STOP.to_owned()) } else { None }
     }
 
-    /// Whether the main service would get the connections if it passed the workload's check.
+    /// Whether the main service has new containers that have not passed the workload's check.
     pub(in super::super) fn awaits_pass(&self) -> bool {
-        self.main
-            .as_deref()
-            .is_some_and(|main| self.is_served_by_old_containers(main) && self.awaits_workload_check(main))
+        let Some(main) = self.main.as_deref() else { return false };
+        let is_on_trial = self.service_records.get(main).is_some_and(|record| record.is_on_trial);
+        (is_on_trial || self.is_served_by_old_containers(main)) && self.awaits_workload_check(main)
     }
 
     pub(in super::super) fn note_passed(&mut self) {

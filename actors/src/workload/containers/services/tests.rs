@@ -4,6 +4,7 @@ mod finished;
 mod foreign;
 mod life;
 mod overlap;
+mod start_period;
 
 use std::net::Ipv4Addr;
 
@@ -237,7 +238,7 @@ fn services_start_in_dependency_order_and_wait_for_slow_dependencies() {
 fn unhealthy_or_timed_out_dependency_is_a_failure() {
     let mut bench = Bench::new(shop());
     bench.steps();
-    assert_eq!(bench.check("db", false).steps(), "");
+    assert_eq!(bench.check("db", false).wait(120).steps(), "");
     let reason = "the service db is unhealthy, so migrate cannot start";
     assert_eq!((bench.failure(), bench.blocker()), (reason.to_owned(), Some(StartBlocker::Failed(reason.to_owned()))));
     assert_eq!(bench.check("db", true).steps(), "start migrate");
@@ -368,7 +369,7 @@ fn unhealthy_service_fails_a_version_only_if_replaced_and_previously_healthy() {
         bench.check("db", was_healthy).steps();
         bench.renew(changed(shop(), &names));
         bench.steps();
-        bench.check("db", false).steps();
+        bench.check("db", false).wait(120).steps();
         assert_eq!(bench.failure().contains("db is unhealthy"), counts, "{was_healthy} {names:?}");
     }
 }

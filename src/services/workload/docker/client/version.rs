@@ -37,8 +37,28 @@ impl ApiVersion {
     }
 }
 
+/// Whether this release of Podman, such as `5.1.0-dev`, can change the restart policy of an existing container.
+pub(super) fn podman_changes_restart_policies(release: &str) -> bool {
+    let mut numbers = release.split(['.', '-']).map(|number| number.parse::<u32>().unwrap_or(0));
+    (numbers.next(), numbers.next()) >= (Some(5), Some(1))
+}
+
 impl fmt::Display for ApiVersion {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}.{}", self.major, self.minor)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn podman_changes_restart_policies_since_5_1() {
+        for (release, expected) in
+            [("4.9.3", false), ("5.0.3", false), ("5.1.0-rc1", true), ("5.10.1", true), ("6.0.0", true), ("", false)]
+        {
+            assert_eq!(podman_changes_restart_policies(release), expected, "{release}");
+        }
     }
 }

@@ -68,7 +68,7 @@ impl Member {
     }
 }
 
-pub(crate) async fn describe(tool: &Tool, name: &str, all: &[Member], is_podman: bool) -> Description {
+pub(crate) async fn describe(tool: &Tool, name: &str, all: &[Member], has_fixed_restart_policy: bool) -> Description {
     let mut found = Description { name: name.to_owned(), is_project: true, ..Description::default() };
     // Reject a project that is already a workload's replica. It has Compose labels too, but no project files.
     if let Some(clone) = all.iter().find(|member| !member.label(OWNER).is_empty()) {
@@ -136,7 +136,7 @@ pub(crate) async fn describe(tool: &Tool, name: &str, all: &[Member], is_podman:
         Comparison { model: &model, project: &project, hashes: &hashes, lines: &lines }
             .check_member(&mut found, member, all);
         if member.is_alive() {
-            container::state(&mut found, &member.container, is_podman);
+            container::state(&mut found, &member.container, has_fixed_restart_policy);
         }
     }
     let origin = Origin {

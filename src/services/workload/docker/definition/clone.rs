@@ -45,6 +45,8 @@ pub(super) struct Inspected {
     /// The engine's `/info`.
     pub(super) engine: Value,
     pub(super) is_podman: bool,
+    /// Whether the engine cannot change the container's restart policy.
+    pub(super) has_fixed_restart_policy: bool,
 }
 
 /// Returns whether this is a built-in network. Containers have no aliases on those.

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use futures_util::future::try_join_all;
 use postroad_actors::ports::{
-    engine::EngineError,
+    engine::{EngineError, EngineInfo},
     original::{Description, OriginalQuery, RunningOriginal, UsedImage},
 };
 use postroad_cluster::{
@@ -48,7 +48,7 @@ pub async fn describe(client: &Client, tool: &Tool, query: OriginalQuery) -> Res
         let name = cleaned(name, SERVICE_BYTES_MAX);
         return Err(EngineError::refused(format!("{name:?} is not a valid container or project name")));
     }
-    let is_podman = client.info().await?.is_podman;
+    let info = client.info().await?;
     let mut listed = Vec::new();
     if !matches!(query, OriginalQuery::Container(_)) {
         let filter = filters(&[("label", &format!("{COMPOSE_PROJECT}={name}")), ("label", HASH_LABEL)]);
@@ -60,12 +60,12 @@ pub async fn describe(client: &Client, tool: &Tool, query: OriginalQuery) -> Res
         && !listed.iter().any(|container| container["State"] == "running")
         && let Some(container) = find_by_name(client, name).await?
     {
-        return describe_single(client, container, is_podman).await.map(block_old_cli).map(Some);
+        return describe_single(client, container, &info).await.map(block_old_cli).map(Some);
     }
     if listed.is_empty() {
         return Ok(None);
     }
-    project(client, tool, name, &listed, is_podman).await.map(block_old_cli).map(Some)
+    project(client, tool, name, &listed, &info).await.map(block_old_cli).map(Some)
 }
 
 /// Keeps the CLI of an earlier release from adopting something that has mounts, because it would adopt the definition
@@ -88,7 +88,7 @@ async fn find_by_name(client: &Client, name: &str) -> Result<Option<Value>, Engi
     Ok(find(client, &format!("/containers/{}/json", escaped(name))).await?.filter(is_match))
 }
 
-async fn describe_single(client: &Client, container: Value, is_podman: bool) -> Result<Description, EngineError> {
+async fn describe_single(client: &Client, container: Value, info: &EngineInfo) -> Result<Description, EngineError> {
     let Member { container, image, changes } = complete(client, container).await?;
     let mut networks = Vec::new();
     for (network, _) in members(&container["NetworkSettings"]["Networks"]) {
@@ -96,7 +96,14 @@ async fn describe_single(client: &Client, container: Value, is_podman: bool) -> 
             networks.extend(find(client, &format!("/networks/{}", escaped(network))).await?);
         }
     }
-    let inspected = Inspected { container, image, networks, engine: client.get("/info").await?, is_podman };
+    let inspected = Inspected {
+        container,
+        image,
+        networks,
+        engine: client.get("/info").await?,
+        is_podman: info.is_podman,
+        has_fixed_restart_policy: info.has_fixed_restart_policies,
+    };
     Ok(describe_container(&inspected, changes.as_ref()))
 }
 
@@ -114,7 +121,7 @@ pub(super) fn describe_container(inspected: &Inspected, changes: Option<&Value>)
     if member(&cloned.host, "NetworkMode") == "host" {
         found.on_host_network.insert(ONLY_SERVICE.to_owned());
     }
-    container::state(&mut found, container, inspected.is_podman);
+    container::state(&mut found, container, inspected.has_fixed_restart_policy);
     container::settings(&mut found, container);
     container::written(&mut found, container, changes, &[]);
     described::add_container_mounts(&mut found, container);
@@ -156,7 +163,7 @@ async fn project(
     tool: &Tool,
     name: &str,
     listed: &[Value],
-    is_podman: bool,
+    info: &EngineInfo,
 ) -> Result<Description, EngineError> {
     if listed.len() > SERVICES_MAX {
         let mut found = Description { name: name.to_owned(), is_project: true, ..Description::default() };
@@ -169,7 +176,7 @@ async fn project(
     }
     let mut all = try_join_all(listed.iter().map(|container| listed_member(client, container))).await?;
     all.stable_sort_by(|one, other| text(&one.container["Name"]).cmp(text(&other.container["Name"])));
-    let mut found = running::describe(tool, name, &all, is_podman).await;
+    let mut found = running::describe(tool, name, &all, info.has_fixed_restart_policies).await;
     found.containers = all
         .iter()
         .filter(|member| member.is_alive())

@@ -109,7 +109,7 @@ fn recorded(recording: &str, changes: &[(&str, Value)]) -> Inspected {
     }
     let networks = all["networks"].as_array().unwrap().clone();
     let [container, image, engine] = ["container", "image", "engine"].map(|key| all[key].take());
-    Inspected { container, image, networks, engine, is_podman: false }
+    Inspected { container, image, networks, engine, is_podman: false, has_fixed_restart_policy: false }
 }
 
 fn described(path: &str, value: Value) -> Description {
@@ -191,7 +191,8 @@ fn rejects_settings_that_cannot_be_cloned() {
     }
     let memory = described("/Mounts", json!([{ "Type": "tmpfs", "Destination": "/a" }]));
     assert!(memory.definition.is_some(), "{memory:?}");
-    let podman = describe_container(&Inspected { is_podman: true, ..recorded(NEW, &[]) }, None);
+    let podman =
+        describe_container(&Inspected { is_podman: true, has_fixed_restart_policy: true, ..recorded(NEW, &[]) }, None);
     assert!(lines(&podman.obstacles).starts_with("AVAILABILITY_RESTART_POLICY: web has --restart always"));
 }
 

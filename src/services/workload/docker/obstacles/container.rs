@@ -55,7 +55,7 @@ pub(crate) fn managed(found: &mut Description, container: &Value) {
 
 /// Checks that a keeper (watchdog process) can start supervising the container in its current state. This also applies
 /// to a project's containers.
-pub(crate) fn state(found: &mut Description, container: &Value, is_podman: bool) {
+pub(crate) fn state(found: &mut Description, container: &Value, has_fixed_restart_policy: bool) {
     let name = name(container);
     let labels = &container["Config"]["Labels"];
     let host = &container["HostConfig"];
@@ -94,10 +94,9 @@ pub(crate) fn state(found: &mut Description, container: &Value, is_podman: bool)
         found.add_obstacle(AUTO_REMOVE, message, "Recreate it without --rm");
     }
     let policy = text(&host["RestartPolicy"]["Name"]);
-    if is_podman && !["", "no"].contains(&policy) {
-        let message =
-            format!("{name} has --restart {policy}, which Podman cannot turn off while the container is running");
-        found.add_obstacle(RESTART_POLICY, message, "Recreate it with --restart no");
+    if has_fixed_restart_policy && !["", "no"].contains(&policy) {
+        let message = format!("{name} has --restart {policy}, which Podman before 5.1 cannot turn off");
+        found.add_obstacle(RESTART_POLICY, message, "Upgrade to Podman 5.1 or later, or recreate it with --restart no");
     }
 }
 

@@ -7,7 +7,7 @@
 //! when it starts, and may delete the file when it stops. Only a new `bind` restores the file, so the container that
 //! stays is restarted.
 
-use std::{collections::BTreeMap, time::Duration};
+use std::collections::BTreeMap;
 
 use postroad_core::time::MonotonicTime;
 
@@ -19,10 +19,6 @@ use crate::ports::{
     engine::Container,
     services::{Service, UnixListener},
 };
-
-/// How long a replaced server has to start listening, unless the operator has set a start period. It is not a fault if
-/// the server never does, because its new version may have no listener.
-const LISTEN_TIMEOUT: Duration = Duration::from_secs(30);
 
 impl Services {
     /// Whether [`Self::note_listeners`] must be called for the containers of a service.
@@ -126,9 +122,10 @@ impl Services {
     }
 
     /// Whether to keep waiting for a service to listen: it is not listening yet, and has neither failed nor timed out.
+    /// A timeout is not a fault, because the new version may have no listener.
     fn may_still_start(&self, now: MonotonicTime, service: &Service) -> bool {
         let name = &service.name;
-        let limit = self.timing.start_period.unwrap_or(LISTEN_TIMEOUT);
+        let limit = self.start_period();
         let is_over = |container: &Container| {
             let Lifecycle::Running(uptime) = self.lifecycle(container) else { return false };
             (self.is_listening(container) && !self.awaits_own_check(name)) || now.duration_since(uptime.since) >= limit

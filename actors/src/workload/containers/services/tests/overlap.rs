@@ -288,7 +288,7 @@ fn stop_first_server_is_checked_once_it_listens_or_times_out() {
         }
         bench.renew(services);
         assert_eq!(bench.bind("app1", 1, Some(10)).steps(), "stop app, remove app, create app, start app");
-        bench.wait(29).steps();
+        bench.wait(119).steps();
         let project_status = bench.services.project_status(bench.now());
         assert_eq!(project_status.replaced_server.as_deref(), Some("app"));
         assert_eq!(project_status.renewal.as_deref(), Some("the service app is not listening yet"));
