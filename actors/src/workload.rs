@@ -384,6 +384,9 @@ impl Component for Workloads {
         // Reconcile even if nothing changed, to retry whatever could not be started or removed last time.
         self.reconcile(&after.content.workloads, after.header.version.0);
         self.routing.forget_removed();
+        if let Some(before) = before {
+            self.routing.follow_replacements(&before.content.workloads, &after.content.workloads);
+        }
         self.routing.follow_spares(&after.content.workloads);
         self.routing.answers.follow(&after.content.workloads);
         // A node counts as able to take over only once it and the voters have reported the lease's current policy.

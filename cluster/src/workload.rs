@@ -28,6 +28,7 @@
 //! | Routing to an address and service, and online status | `routing/`: `route.rs`, `backend.rs`, `online.rs` |
 //! | Links to replicas and from their containers, and replica selection | `routing/`: [`links`], [`choice`] |
 //! | Request retries and request boundaries | `routing/`: [`request`], [`request_starts`] |
+//! | How long a request waits during a planned replacement | `routing/replacement.rs` |
 //! | Comparing the error rate of a replica on trial with proven replicas | `routing/answers.rs` |
 //! | Choosing hosts and voters as nodes join and leave | [`planner`], `voters` |
 //! | All workload limits, with their rationale | [`limits`] |
@@ -89,7 +90,7 @@ pub mod wire;
 
 #[doc(hidden)]
 pub use self::{
-    routing::{answers, backend, failing, hsts, listeners, online, route},
+    routing::{answers, backend, failing, hsts, listeners, online, replacement, route},
     spec::{
         kind::WorkloadKind,
         mode::{Mode, Scheduling},

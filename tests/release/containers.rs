@@ -1,6 +1,8 @@
 //! Tests updates, health checks and failover on real engines. The regular CI tests already cover adopting each kind,
 //! its failover in its default mode, and a rollback.
 
+mod defaults;
+
 use std::thread;
 
 use postroad_test_support::{

@@ -72,6 +72,9 @@ pub trait Engine: Send + Sync + fmt::Debug + 'static {
     /// Removes the images that this node has fetched or named, except for these.
     fn keep_images(&self, images: Vec<PinnedImage>) -> EngineFuture<()>;
 
+    /// Fetches an image if it is missing. Without peers, nothing is pulled and an absent image is reported as missing.
+    fn fetch_image(&self, image: PinnedImage, peers: Option<Arc<dyn ImagePeers>>) -> EngineFuture<()>;
+
     /// Keeps the claimed volumes from being pruned, also while the node is down, and releases all others.
     #[doc(hidden)]
     fn keep_volumes(&self, _claims: VolumeClaims) -> EngineFuture<()> {

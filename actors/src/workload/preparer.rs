@@ -8,20 +8,21 @@ use postroad_cluster::{
     printable::shortened,
     workload::{
         container::{
-            EngineReport,
+            EngineReport, PinnedImage,
             original::{OriginalOrder, OriginalReport},
         },
         preparer::{Duties, Effect, Event, Job, Outcome, Preparer, VolumeClaims},
         view::WorkloadView,
     },
 };
-use postroad_core::collect::Collect;
+use postroad_core::collect::{Collect, StableSort};
 use postroad_runtime::{actor::EffectHandler, handle::Handle};
 
 use super::Workloads;
 use crate::ports::{
     driver::ContainerDriver,
     engine::{EngineError, EngineErrorKind},
+    links::ImagePeers,
     sleep,
 };
 
@@ -79,6 +80,11 @@ impl PreparerHandler {
                     }
                 })
             }
+            Job::Mirror { workload, added } => {
+                let known = view.preparations.get(workload).filter(|known| known.added == *added);
+                let images = known.ok_or_else(outdated)?.mirrored.iter().cloned().collect();
+                Box::pin(self.mirror(images, may_pull.then(|| self.workloads.replicas.image_peers(workload))))
+            }
             Job::CleanUp => {
                 let images = view.preparations.values().flat_map(|known| known.images.iter().cloned()).collect_set();
                 // The adopted containers of a removed workload are released only after its replica has stopped.
@@ -111,6 +117,26 @@ impl PreparerHandler {
         };
         drop(accepted);
         work.await
+    }
+
+    /// Fetches the images that are missing. An image that cannot be fetched does not hold up the others.
+    async fn mirror(
+        &self,
+        mut images: Vec<PinnedImage>,
+        peers: Option<Arc<dyn ImagePeers>>,
+    ) -> Result<Outcome, EngineError> {
+        // The containerd store leaves a pulled image incomplete if another host has already sent one of its layers.
+        images.stable_sort_by_key(|image| image.upstream.is_none());
+        let mut result = Ok(Outcome::Done);
+        for image in images {
+            let fetching = self.driver.engine().fetch_image(image, peers.clone());
+            match fetching.await {
+                Err(error) if error.kind == EngineErrorKind::Missing && peers.is_none() => return Ok(Outcome::Lacking),
+                Err(error) => result = Err(error),
+                Ok(()) => {}
+            }
+        }
+        result
     }
 
     async fn query_engine(&self) -> Result<Outcome, EngineError> {
@@ -148,6 +174,9 @@ impl PreparerHandler {
                 }
                 if job == Job::HoldVolumes && !error.is_transient() {
                     tracing::warn!(%error, "workload volumes are not protected from docker system prune");
+                }
+                if let Job::Mirror { workload, .. } = &job {
+                    tracing::info!(%workload, %error, "could not fetch an image that a rollback may need");
                 }
                 tracing::debug!(?job, %error, "preparer job failed");
                 let reason = short(&error.message);

@@ -52,7 +52,7 @@ use std::{
     collections::BTreeMap,
     fmt,
     net::SocketAddr,
-    sync::{Arc, OnceLock},
+    sync::{Arc, Mutex, OnceLock},
     time::Duration,
 };
 
@@ -60,9 +60,14 @@ use std::{
 pub use postroad_api::types::hosts::IngressSetup;
 use postroad_cluster::{
     id::{BackendId, LinkId, Name, NodeId},
-    workload::{placement::Phase, view::TargetsView},
+    workload::{
+        placement::Phase,
+        replacement::Replacements,
+        view::{TargetsView, WorkloadView},
+    },
 };
 use postroad_core::time::MonotonicTime;
+use postroad_runtime::locks::lock;
 use postroad_transport::{
     flow::{FlowCounters, FlowEnd},
     network::{Pending, TcpStream},
@@ -77,7 +82,7 @@ use super::replicas::{Replicas, Serving};
 use crate::{
     addresses,
     context::NodeContext,
-    ports::links::PeerStream,
+    ports::{links::PeerStream, sleep},
     relay_call::RelayCaller,
     routed_link::{BoxFuture, LinkCarrier, LinkRouter, OwnLink, RoutedFlow, SharedListener},
 };
@@ -96,6 +101,7 @@ pub struct Routing {
     image_streams: ImageStreams,
     started: MonotonicTime,
     places: ReplicaPlaces,
+    replacements: Mutex<Replacements>,
     checks: AddressChecks,
     loads: Arc<ReplicaLoads>,
     outcomes: Outcomes,
@@ -136,6 +142,7 @@ impl Routing {
             image_streams,
             started,
             places,
+            replacements: Mutex::default(),
             checks: AddressChecks::default(),
             loads,
             outcomes: Outcomes::default(),
@@ -155,6 +162,18 @@ impl Routing {
         self.places.retain(exists);
         self.loads.retain(exists);
         self.forget_checks();
+    }
+
+    /// Notes the workloads whose replicas a new snapshot replaces.
+    pub(super) fn follow_replacements(&self, before: &WorkloadView, after: &WorkloadView) {
+        lock(&self.replacements).follow(self.node.now(), &before.orders, &after.orders);
+    }
+
+    /// Completes once a planned replacement no longer extends the wait of a request that arrived at this time.
+    async fn wait_for_replacement(&self, workload: &Name, arrived: MonotonicTime) {
+        while lock(&self.replacements).keeps_waiting(workload, arrived, self.node.now()) {
+            sleep(&*self.node.clock, Duration::from_secs(1)).await;
+        }
     }
 
     /// The workloads whose containers on this node cannot reach one of their links, each with the reason.

@@ -12,6 +12,7 @@ use crate::id::{NodeId, Version};
 pub mod mount;
 pub mod original;
 pub mod preparation;
+mod retention;
 
 /// The service name of a container that is not part of a Compose project.
 pub const ONLY_SERVICE: &str = "";

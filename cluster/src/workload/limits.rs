@@ -166,6 +166,10 @@ pub const STOP_GRACE: Duration = Duration::from_secs(10);
 /// The default timeout for a planned stop of a replica. It is long enough to save a few gigabytes.
 pub const STOP_TIMEOUT_SECONDS: u32 = 30;
 
+/// The default stop timeout of a single container without data, which is also Docker's default. Many images ignore the
+/// stop signal, and requests wait for the entire timeout.
+pub const CONTAINER_STOP_TIMEOUT_SECONDS: u32 = 10;
+
 /// The maximum stop timeout of a workload. In strict mode, no other replica runs during the stop.
 pub const STOP_TIMEOUT_SECONDS_MAX: u32 = 3_600;
 
@@ -284,6 +288,10 @@ pub const LINKED_PAIRS_MAX: usize = 40_000;
 /// The maximum number of a workload's hosts that serve its images to the other hosts. The same limit applies separately
 /// to the nodes that pinned the images. Each such source has a circuit to every host.
 pub const IMAGE_SOURCES_MAX: usize = 3;
+
+/// The number of a workload's former hosts that keep its images after a drain. More are kept only while they are
+/// drained. Each gets a new snapshot with every deploy.
+pub const DRAINED_HOSTS_MAX: usize = 8;
 
 /// The lower limits of format level 1. Control nodes of release 0.1.0 apply the same log, and reject larger values.
 pub mod level_1 {

@@ -36,7 +36,7 @@ const POLL_INTERVAL: Duration = Duration::from_secs(30);
 /// The recheck interval for an original that is being taken over. The operator's command is waiting for the takeover.
 const TAKEOVER_INTERVAL: Duration = Duration::from_millis(500);
 
-/// The interval between periodic cleanups.
+/// The interval between periodic cleanups, and between checks of the images that only a rollback needs.
 const CLEAN_UP_INTERVAL: Duration = Duration::from_mins(10);
 
 /// The backoff after a job's first error. It doubles with each further error.
@@ -92,6 +92,12 @@ pub struct Findings {
 impl Findings {
     const fn has_engine(&self) -> bool {
         !self.engine.version.is_empty() && self.engine.problem.is_none()
+    }
+
+    /// Whether every revision that this host must be able to start is ready.
+    fn has_prepared(&self, workload: &Name) -> bool {
+        let mut revisions = self.preparations.get(workload).into_iter().flat_map(|report| report.revisions.values());
+        revisions.all(|prepared| *prepared == Prepared::Ready)
     }
 
     /// Whether the node may start this replica now, or stop an older one for it. A process needs no preparation.
@@ -161,6 +167,8 @@ impl Scheduled {
         let longest = match outcome {
             Outcome::Delayed { .. } | Outcome::Failed { .. } if self.job == Job::Engine => Some(RETRY_ENGINE_MAX),
             Outcome::Failed { .. } => Some(RETRY_REFUSED_MAX),
+            // An earlier image may be gone for good, and nothing waits for it.
+            Outcome::Delayed { .. } if matches!(self.job, Job::Mirror { .. }) => Some(RETRY_REFUSED_MAX),
             Outcome::Delayed { .. } | Outcome::Original(OriginalReport { problem: Some(_), .. }) => Some(POLL_INTERVAL),
             _ => None,
         };
@@ -168,7 +176,7 @@ impl Scheduled {
         let after = match longest {
             _ if self.must_pull => Duration::ZERO,
             Some(longest) => RETRY_FIRST.saturating_mul(2_u32.saturating_pow(self.errors)).min(longest),
-            None if self.job == Job::CleanUp => CLEAN_UP_INTERVAL,
+            None if matches!(self.job, Job::CleanUp | Job::Mirror { .. }) => CLEAN_UP_INTERVAL,
             None if matches!(self.job, Job::Original { .. }) && order != Some(OriginalOrder::Keep) => TAKEOVER_INTERVAL,
             None => POLL_INTERVAL,
         };
@@ -222,6 +230,10 @@ impl Preparer {
             }
             Job::HoldVolumes => had.volumes != has.volumes,
             Job::Revision { workload, .. } => had.restored.get(workload) != has.restored.get(workload),
+            Job::Mirror { workload, .. } => {
+                let before = had.workloads.get(workload).map(|duty| &duty.mirrored);
+                before != has.workloads.get(workload).map(|duty| &duty.mirrored)
+            }
             Job::Engine => false,
         });
     }
@@ -263,7 +275,14 @@ impl Preparer {
             Job::Revision { .. } if scheduled.must_pull => {
                 has_engine && same_kind_count < PULLS_MAX && self.under_way.iter().all(|(job, _)| *job != Job::CleanUp)
             }
-            Job::Revision { .. } => has_engine && same_kind_count < INSPECTIONS_MAX,
+            // Earlier images are fetched last, and always leave a slot free for an image that a replica needs.
+            Job::Mirror { workload, .. } if scheduled.must_pull => {
+                has_engine
+                    && same_kind_count == 0
+                    && self.findings.has_prepared(workload)
+                    && self.under_way.iter().all(|(job, _)| *job != Job::CleanUp)
+            }
+            Job::Revision { .. } | Job::Mirror { .. } => has_engine && same_kind_count < INSPECTIONS_MAX,
             Job::Original { workload, .. } => {
                 same_kind_count < INSPECTIONS_MAX && self.may_maintain(workload, self.order(&scheduled.job))
             }

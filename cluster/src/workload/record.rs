@@ -9,6 +9,7 @@ pub use super::spec::{FailoverSpeed, Limits, ProgramSpec, WorkloadSpec};
 use super::{
     container::original::{Adoption, AdoptionState},
     lease::{LeasePolicy, VoterId, Wanted},
+    limits::CONTAINER_STOP_TIMEOUT_SECONDS,
     revision::History,
     secret::{Sealed, SecretRecords},
     spare::{SpareRecord, Spares},
@@ -126,6 +127,12 @@ pub struct WorkloadRecord {
     #[doc(hidden)]
     #[serde(default, with = "Since::<4>")]
     pub avoids_loopback_by_default: bool,
+    /// Whether the workload was added at format level 6 or later. An older workload keeps the stop timeout of 30 s.
+    #[serde(default, with = "Since::<6>")]
+    pub has_container_stop_timeout: bool,
+    /// The nodes that were hosts of the workload when they were drained, oldest first. They keep its images.
+    #[serde(default, with = "Since::<6>")]
+    pub drained_hosts: Vec<NodeId>,
 }
 
 /// A node that runs one of several replicas.
@@ -199,6 +206,19 @@ impl WorkloadRecord {
     #[must_use]
     pub const fn needs_preparation(&self) -> bool {
         self.spec.program.workload_kind().needs_preparation()
+    }
+
+    /// The default stop timeout in seconds, unless it is the usual one. Projects and adopted containers keep the usual
+    /// default, because their definitions may ask for it.
+    #[must_use]
+    pub fn default_stop_timeout_seconds(&self) -> Option<u32> {
+        let program = &self.spec.program;
+        let is_plain_image = program.containers.is_some() && program.definition().is_none();
+        if self.has_container_stop_timeout && is_plain_image && !self.has_data() {
+            Some(CONTAINER_STOP_TIMEOUT_SECONDS)
+        } else {
+            None
+        }
     }
 
     /// Returns the adoption while the adopted container or project is being taken over or given back. The workload

@@ -31,6 +31,7 @@ pub(crate) fn remove_node(records: &mut WorkloadRecords, entry: Entry, node: Nod
         let lost_data = data::remove_node(record, entry, name, node);
         changes.extend(lost_data.map(|text| SideEffect::new(Impact::DataLost, text)));
         record.standbys.retain(|standby| *standby != node);
+        record.drained_hosts.retain(|host| *host != node);
         record.moves_to.take_if(|to| *to == node);
         record.lease.candidates.retain(|candidate| *candidate != node);
         if record.lease.wanted == Wanted::OnlyOn(node) {
@@ -98,6 +99,7 @@ pub(crate) fn forget_switched_off(records: &mut WorkloadRecords, entry: Entry, h
         record.placements.retain(|node, _| !hosts.numbers.contains(node));
         record.spares.nodes.retain(|spare| !hosts.numbers.contains(&spare.node));
         record.standbys.retain(|node| !hosts.numbers.contains(node));
+        record.drained_hosts.retain(|node| !hosts.numbers.contains(node));
         record.lease.candidates.retain(|node| !hosts.numbers.contains(node));
         record.unleased.take_if(|node| hosts.numbers.contains(node));
         if matches!(record.lease.wanted, Wanted::OnlyOn(only) if hosts.numbers.contains(&only)) {

@@ -9,6 +9,7 @@ pub mod ingress;
 pub mod links;
 pub mod listeners;
 pub mod online;
+pub mod replacement;
 pub mod request;
 pub mod request_starts;
 pub mod route;

@@ -98,6 +98,8 @@ pub(super) fn add(
         restores: Box::default(),
         predecessor,
         avoids_loopback_by_default: cluster.check_level(Level(4)).is_ok(),
+        has_container_stop_timeout: cluster.check_level(Level(6)).is_ok(),
+        drained_hosts: Vec::new(),
         reloaded: Version(0),
     };
     if has_revisions(cluster) {

@@ -26,7 +26,7 @@ use super::{
     record::{ProgramSpec, WorkloadRecord, WorkloadRecords},
     revision::Revision,
     rollout::{RestartState, RolloutState},
-    routing::{answers::TrialView, backend::Backend, ingress::RoutesView, links},
+    routing::{answers::TrialView, backend::Backend, ingress::RoutesView, links, replacement::OrdersView},
     secret::{Sealed, SecretsView},
     spare::{SpareView, SparesView},
     spec::{mode::Scheduling, policy::Policy},
@@ -100,6 +100,9 @@ pub struct WorkloadView {
     #[doc(hidden)]
     #[serde(default, with = "Since::<4>")]
     pub restored: BTreeMap<Name, Version>,
+    /// The orders for the replicas of the workloads that the node connects to.
+    #[serde(default, with = "Since::<6>")]
+    pub orders: BTreeMap<Name, OrdersView>,
 }
 
 /// The replicas of a workload, as its consumers see them.
@@ -268,6 +271,8 @@ pub(super) fn view(records: &WorkloadRecords, node: NodeId, level: Level) -> Wor
     let reached = all().filter(|(name, record)| connects(name, record));
     let trials = reached.clone().filter(|_| level >= Level(3));
     let trials = trials.filter_map(|(name, record)| Some((name.clone(), record.trial()?))).collect_map();
+    let orders = reached.clone().filter(|_| level >= Level(6));
+    let orders = orders.filter_map(|(name, record)| Some((name.clone(), record.orders()?))).collect_map();
     let targets = reached.filter_map(|(name, record)| Some((name.clone(), targets(record)?)));
     let own = records.workloads.iter().filter(|(_, record)| record.targets().any(|target| target == node));
     let checks =
@@ -280,7 +285,7 @@ pub(super) fn view(records: &WorkloadRecords, node: NodeId, level: Level) -> Wor
     let spares =
         all().filter_map(|(name, record)| Some((name.clone(), spares::all(record, node, connects(name, record))?)));
     let preparations: BTreeMap<Name, PreparationView> =
-        all().filter_map(|(name, record)| Some((name.clone(), record.preparation(node)?))).collect_map();
+        all().filter_map(|(name, record)| Some((name.clone(), record.preparation(node, level)?))).collect_map();
     let mut secrets = records.secrets.view(may_start.flat_map(|replica| &replica.program.secrets));
     let commands: BTreeMap<Name, CommandView> =
         all().filter_map(|(name, record)| Some((name.clone(), record.command_on(node)?))).collect_map();
@@ -308,6 +313,7 @@ pub(super) fn view(records: &WorkloadRecords, node: NodeId, level: Level) -> Wor
     WorkloadView {
         workloads,
         restored,
+        orders,
         placements,
         secrets,
         targets: targets.collect_map(),
@@ -402,7 +408,7 @@ fn replica(record: &WorkloadRecord, node: NodeId, level: Level) -> ReplicaView {
     ReplicaView {
         version: placement.map_or(record.replica_version, |placement| placement.replica_version),
         program: template.program.clone(),
-        stop_timeout_seconds: template.stop_timeout_seconds,
+        stop_timeout_seconds: template.stop_timeout_seconds.or_else(|| record.default_stop_timeout_seconds()),
         check: record.check_plan_on(node).filter(|_| level >= Level(2)),
         restart: template.restart,
         prove_after_seconds: trial_seconds.map(|default| record.spec.prove_after_seconds.unwrap_or(default)),

@@ -377,6 +377,8 @@ pub(crate) fn workload_record(spec: WorkloadSpec) -> WorkloadRecord {
         restores: Box::default(),
         predecessor: None,
         avoids_loopback_by_default: false,
+        has_container_stop_timeout: false,
+        drained_hosts: Vec::new(),
         moves_to: None,
         adoption: None,
         reloaded: Version(0),
@@ -589,7 +591,11 @@ fn containers(golden: &mut Golden, mut record: WorkloadRecord) {
     let revisions = [(1, record.spec.program.clone())].into();
     let order = OriginalOrder::GiveBack { starts: true };
     let view = WorkloadView {
-        preparations: [(name("api"), PreparationView { added, revisions, images: [image].into() })].into(),
+        preparations: [(
+            name("api"),
+            PreparationView { added, revisions, images: [image].into(), ..PreparationView::default() },
+        )]
+        .into(),
         originals: [(name("api"), OriginalView { added, original: original.clone(), order })].into(),
         ..WorkloadView::default()
     };

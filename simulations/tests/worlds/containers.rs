@@ -39,6 +39,7 @@ mod life;
 mod overlaps;
 mod policies;
 mod reloads;
+mod retention;
 mod services;
 mod stops;
 

@@ -37,6 +37,7 @@ use crate::{
 };
 
 mod before_rollout;
+mod waiting;
 
 /// The hosts that follow the three control nodes: the client's host, and the hosts that run replicas.
 const EDGE: usize = 3;

@@ -430,6 +430,7 @@ fn to_api_workload(
         rollouts: rollouts.collect(),
         as_of: state.version.0,
         entry: None,
+        default_stop_timeout_seconds: record.default_stop_timeout_seconds(),
     }
 }
 

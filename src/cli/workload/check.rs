@@ -490,6 +490,7 @@ mod tests {
             rollouts: Vec::new(),
             as_of: 1,
             entry: None,
+            default_stop_timeout_seconds: None,
         };
         let text = output(&workload, Style::default()).human;
         assert!(text.contains("failover takes 8 s") && text.contains("workload's relays for 3 s"), "{text}");

@@ -128,7 +128,7 @@ fn describe_copies(status: &WorkloadStatus, style: Style, line: &mut impl FnMut(
 }
 
 fn describe_definition(workload: &Workload, line: &mut impl FnMut(&str, String)) {
-    for (label, text) in options::workload::lines(&workload.spec) {
+    for (label, text) in options::workload::lines(&workload.effective_spec()) {
         if label != ADDRESS {
             line(label, text);
         }

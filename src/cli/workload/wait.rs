@@ -92,7 +92,10 @@ pub(super) fn describe(progress: Progress<'_>) -> String {
         Progress::Slow { workload, awaits_stop } => {
             let mut lines = vec![text::state(workload)];
             if awaits_stop {
-                lines.push(format!("a replica has up to {} s to stop", workload.spec.stop_timeout().as_secs()));
+                lines.push(format!(
+                    "a replica has up to {} s to stop",
+                    workload.effective_spec().stop_timeout().as_secs()
+                ));
             }
             if let Some(period) = start_period(workload) {
                 lines.push(format!("a replica has a start period of {} s to become healthy", period.as_secs()));
@@ -118,7 +121,7 @@ pub(super) fn kill_warnings(
     status: &WorkloadStatus,
 ) -> Vec<String> {
     let new = status.killed.iter().filter(|kill| before.is_some_and(|before| !before.killed.contains(kill)));
-    let longer = (2 * workload.spec.stop_timeout().as_secs()).min(STOP_TIMEOUT_SECONDS_MAX.into());
+    let longer = (2 * workload.effective_spec().stop_timeout().as_secs()).min(STOP_TIMEOUT_SECONDS_MAX.into());
     let warnings = new.map(|kill| {
         format!(
             "the replica on {} did not stop in time, so any unsaved data was lost: {}. To give it more time: postroad \

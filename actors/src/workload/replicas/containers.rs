@@ -19,7 +19,7 @@ use crate::{
     ports::{
         driver::{ContainerDriver, ContainerSetup, Preparation},
         engine::DataSetup,
-        links::PeerStream,
+        links::{ImagePeers, PeerStream},
     },
     workload::secrets,
 };
@@ -77,6 +77,11 @@ impl Replicas {
         let setup = self.setup(view, workload, program)?;
         let peers = may_pull.then(|| self.peers.images(workload));
         Ok(Preparation { workload: workload.clone(), program: program.clone(), setup, peers })
+    }
+
+    /// The hosts from which this node can get a workload's images.
+    pub(in crate::workload) fn image_peers(&self, workload: &Name) -> Arc<dyn ImagePeers> {
+        self.peers.images(workload)
     }
 
     /// Builds the driver's input for starting a replica, or returns why no replica may start.
@@ -154,9 +159,9 @@ fn images_for(all: &BTreeMap<Name, PreparationView>, workload: &Name, peer: Node
             .filter(|containers| containers.pinned_on != Some(peer))
             .any(|containers| containers.images.values().any(|pinned| pinned == image))
     };
-    // If this node has no revisions, it runs no replica and has the images only because it pinned them itself.
-    let is_allowed =
-        |image: &&PinnedImage| own.revisions.is_empty() || !is_borrowed(image) || is_pinned_by_another(image);
+    // If this node is not a host and never was one, it has the images only because it pinned them itself.
+    let has_only_pinned = own.revisions.is_empty() && !own.is_former_host;
+    let is_allowed = |image: &&PinnedImage| has_only_pinned || !is_borrowed(image) || is_pinned_by_another(image);
     Some(own.images.iter().filter(is_allowed).cloned().collect())
 }
 
@@ -182,5 +187,9 @@ mod tests {
             let found = images_for(&all, &"blog".parse().unwrap(), NodeId(peer)).unwrap();
             assert_eq!(found.len(), expected, "{reference} for {peer}");
         }
+        let (blog, view) = pinned("blog", "blog/web:1", 2);
+        let drained = PreparationView { revisions: BTreeMap::new(), is_former_host: true, ..view };
+        let all = [pinned("bank", "bank/web:1", 1), (blog, drained)].into();
+        assert_eq!(images_for(&all, &"blog".parse().unwrap(), NodeId(2)), Some(Vec::new()));
     }
 }

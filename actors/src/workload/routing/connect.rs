@@ -134,10 +134,15 @@ pub(super) async fn reach(
             waiting.turn(clock).await;
         }
     };
+    let arrived = routing.node.now();
+    let timeout = async {
+        sleep(clock, routing.links.wait_limit()).await;
+        routing.wait_for_replacement(&own.name, arrived).await;
+    };
     tokio::select! {
         biased;
         reached = tries => reached,
-        () = sleep(clock, routing.links.wait_limit()) => None,
+        () = timeout => None,
     }
 }
 

@@ -32,7 +32,7 @@ use crate::{
     workload::replicas::Serving,
 };
 
-/// How long a request waits for a replica. A failover takes about 8 s, and users do not wait longer than this limit.
+/// How long a request waits for a replica, except during a planned replacement. A failover takes about 8 s.
 const HELD_SECONDS: u32 = 30;
 
 /// The shorter limit that applies while the workload is stopped, for an announced restart (AV-43), and for the target
@@ -172,10 +172,14 @@ impl Routing {
 
     /// Completes when a request has waited too long for a replica, or for the target of a link.
     async fn held_for_long(&self, own: LinkId) {
+        let arrived = self.node.now();
         let mut seconds = 0;
         while seconds < if !own.leads_to_replica() || self.is_stopped(own) { STOPPED_SECONDS } else { HELD_SECONDS } {
             sleep(&*self.node.clock, Duration::from_secs(1)).await;
             seconds += 1;
+        }
+        if let Some(link) = self.links.own_link(own).filter(|_| own.leads_to_replica()) {
+            self.wait_for_replacement(&link.name, arrived).await;
         }
     }
 

@@ -66,6 +66,8 @@ fn agreed(wanted: Wanted) -> ClusterState {
         restores: Box::default(),
         predecessor: None,
         avoids_loopback_by_default: false,
+        has_container_stop_timeout: false,
+        drained_hosts: Vec::new(),
         moves_to: None,
         adoption: None,
         reloaded: Version(0),

@@ -221,9 +221,19 @@ pub struct Workload {
     /// the rollout's ID.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub entry: Option<u64>,
+    /// The stop timeout that applies if the specification has none. Omitted if that is 30 s.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub default_stop_timeout_seconds: Option<u32>,
 }
 
 impl Workload {
+    /// The specification, including the defaults that depend on when the workload was added.
+    #[must_use]
+    pub fn effective_spec(&self) -> WorkloadSpec {
+        let stop_timeout_seconds = self.spec.stop_timeout_seconds.or(self.default_stop_timeout_seconds);
+        WorkloadSpec { stop_timeout_seconds, ..self.spec.clone() }
+    }
+
     /// Returns whether the workload runs on one node without a lease, in either mode.
     #[doc(hidden)]
     #[must_use]

@@ -83,6 +83,8 @@ impl From<WorkloadRecord> for Record {
             restores: _,
             predecessor: _,
             avoids_loopback_by_default: _,
+            has_container_stop_timeout: _,
+            drained_hosts: _,
         } = record;
         Self { spec: spec.into(), made, added, changed, replica_version, links_version, lease, former_voters, stopped }
     }
@@ -114,6 +116,8 @@ impl From<Record> for WorkloadRecord {
             restores: Box::default(),
             predecessor: None,
             avoids_loopback_by_default: false,
+            has_container_stop_timeout: false,
+            drained_hosts: Vec::new(),
             reloaded: Version(0),
         }
     }

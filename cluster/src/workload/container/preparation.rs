@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use postroad_core::{collect::Collect, level::Level};
+use postroad_core::{codec::Since, collect::Collect, level::Level};
 use serde::{Deserialize, Serialize};
 
 use super::PinnedImage;
@@ -11,6 +11,7 @@ use crate::{
     workload::{
         data::DataRoot,
         record::{ProgramSpec, WorkloadRecord},
+        revision::Revision,
     },
 };
 
@@ -23,16 +24,23 @@ pub const IMAGE_GONE: &str = "no host and no registry has this version of";
 #[doc(hidden)]
 pub const IMAGE_UNREACHABLE: &str = "no reachable host and no registry has this version of";
 
-/// A container workload, as seen by a node that runs it, is a standby for it, or has pinned its images.
+/// A container workload, as seen by a node that runs it, is a standby for it, or has its images.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PreparationView {
     /// The log entry that added the workload.
     pub added: Version,
-    /// The revisions that the node must be able to start, by number. Empty if the node has only pinned images.
+    /// The revisions that the node must be able to start, by number. Empty if the node only has images.
     pub revisions: BTreeMap<u32, ProgramSpec>,
     /// The images of all revisions in the history. The node retains those that it has, and serves them to the
     /// workload's other hosts.
     pub images: BTreeSet<PinnedImage>,
+    /// Those of `images` that the node must also fetch, so that they survive the loss of another host. The images of
+    /// `revisions` are not repeated here.
+    #[serde(default, with = "Since::<6>")]
+    pub mirrored: BTreeSet<PinnedImage>,
+    /// Whether the node has the images only because it was a host before a drain.
+    #[serde(default, with = "Since::<6>")]
+    pub is_former_host: bool,
 }
 
 /// What a node has prepared for a workload.
@@ -116,20 +124,34 @@ impl WorkloadRecord {
         if volumes.is_empty() { None } else { Some(volumes) }
     }
 
-    pub(crate) fn preparation(&self, node: NodeId) -> Option<PreparationView> {
+    pub(crate) fn preparation(&self, node: NodeId, level: Level) -> Option<PreparationView> {
         self.spec.program.containers.as_ref()?;
         let is_host = self.hosts().any(|host| host == node);
-        if !is_host && !self.image_sources().any(|source| source == node) {
+        let is_former_host = !is_host && !self.image_sources().any(|source| source == node);
+        if is_former_host && !self.hosts_before_drains().any(|host| host == node) {
             return None;
         }
         let numbers: BTreeSet<u32> = self.revisions_in_use().filter(|_| is_host).collect_set();
         let all = || self.history.revisions.iter().map(|revision| (revision.number, &revision.template.program));
         let needed = all().filter(|(number, _)| numbers.contains(number));
-        let containers = all().filter_map(|(_, program)| program.containers.as_ref());
+        let mut mirrored = BTreeSet::new();
+        if level >= Level(6) && self.image_mirrors().contains(&node) {
+            let prepared = self.images_of(|revision| numbers.contains(&revision.number));
+            mirrored = self.images_of(|revision| revision.proven.is_some() || revision.number == self.history.current);
+            mirrored.retain(|image| !prepared.contains(image));
+        }
         Some(PreparationView {
             added: self.added,
             revisions: needed.map(|(number, program)| (number, program.clone())).collect_map(),
-            images: containers.flat_map(|spec| spec.all_images().cloned()).collect_set(),
+            images: self.images_of(|_| true),
+            mirrored,
+            is_former_host,
         })
+    }
+
+    fn images_of(&self, is_wanted: impl Fn(&Revision) -> bool) -> BTreeSet<PinnedImage> {
+        let revisions = self.history.revisions.iter().filter(|revision| is_wanted(revision));
+        let containers = revisions.filter_map(|revision| revision.template.program.containers.as_ref());
+        containers.flat_map(|spec| spec.all_images().cloned()).collect_set()
     }
 }

@@ -66,6 +66,8 @@ fn workload(voters: impl IntoIterator<Item = u64>) -> WorkloadRecord {
         restores: Box::default(),
         predecessor: None,
         avoids_loopback_by_default: false,
+        has_container_stop_timeout: false,
+        drained_hosts: Vec::new(),
         moves_to: None,
         adoption: None,
         reloaded: Version(0),

@@ -42,6 +42,9 @@ pub struct Duty {
     pub revisions: BTreeSet<u32>,
     /// What to do with the container or project that the workload adopted (the *original*), if it is on this host.
     pub order: Option<OriginalOrder>,
+    /// The digests of the images that the host must have although it does not prepare their revisions.
+    #[serde(default, with = "Since::<6>")]
+    pub mirrored: BTreeSet<String>,
 }
 
 impl Duties {
@@ -53,7 +56,9 @@ impl Duties {
             Self { volumes: VolumeClaims::from_view(view), restored: view.restored.clone(), ..Self::default() };
         for (name, preparation) in &view.preparations {
             let revisions = preparation.revisions.keys().copied().filter(|_| is_host).collect_set();
-            duties.workloads.insert(name.clone(), Duty { added: preparation.added, revisions, order: None });
+            let mirrored =
+                preparation.mirrored.iter().filter(|_| is_host).map(|image| image.digest.clone()).collect_set();
+            duties.workloads.insert(name.clone(), Duty { added: preparation.added, revisions, order: None, mirrored });
             duties.images.extend(preparation.images.iter().map(|image| image.digest.clone()));
         }
         for (name, original) in &view.originals {
@@ -73,7 +78,8 @@ impl Duties {
             let added = duty.added;
             let revision = move |number: &u32| Job::Revision { workload: name.clone(), added, number: *number };
             let original = duty.order.map(|_| Job::Original { workload: name.clone(), added });
-            original.into_iter().chain(duty.revisions.iter().map(revision))
+            let mirror = (!duty.mirrored.is_empty()).then(|| Job::Mirror { workload: name.clone(), added });
+            original.into_iter().chain(duty.revisions.iter().map(revision)).chain(mirror)
         });
         let volumes = if self.volumes.is_empty() { None } else { Some(Job::HoldVolumes) };
         [Job::Engine].into_iter().chain(volumes).chain(workload_jobs).chain([Job::CleanUp])
@@ -95,12 +101,16 @@ pub enum Job {
     /// Ensure that pruning cannot delete the workloads' volumes.
     #[doc(hidden)]
     HoldVolumes,
+    /// Fetch the images that a rollback may need.
+    Mirror { workload: Name, added: Version },
 }
 
 impl Job {
     pub(super) const fn workload(&self) -> Option<&Name> {
         match self {
-            Self::Original { workload, .. } | Self::Revision { workload, .. } => Some(workload),
+            Self::Original { workload, .. } | Self::Revision { workload, .. } | Self::Mirror { workload, .. } => {
+                Some(workload)
+            }
             Self::Engine | Self::CleanUp | Self::HoldVolumes => None,
         }
     }
@@ -109,7 +119,7 @@ impl Job {
 /// The result of a job.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Outcome {
-    /// The revision is ready, the volumes are protected, or the cleanup is done.
+    /// The revision is ready, the images are present, the volumes are protected, or the cleanup is done.
     Done,
     Engine(EngineReport),
     Original(OriginalReport),

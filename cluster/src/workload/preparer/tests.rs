@@ -30,6 +30,7 @@ fn view(revisions: &[u32], order: Option<OriginalOrder>) -> WorkloadView {
         added: ADDED,
         revisions: revisions.iter().map(|number| (*number, replica(*number).program)).collect(),
         images: revisions.iter().map(image).collect(),
+        ..PreparationView::default()
     };
     let original = Original { node: crate::id::NodeId(1), name: "web".to_owned(), containers: Vec::new() };
     let originals = order.map(|order| (web(), OriginalView { added: ADDED, original, order })).into_iter().collect();
@@ -57,7 +58,7 @@ fn success_outcome(job: &Job) -> Outcome {
     match job {
         Job::Engine => Outcome::Engine(EngineReport { version: "Docker".to_owned(), ..EngineReport::default() }),
         Job::Original { .. } => found(OriginalState::Running),
-        Job::Revision { .. } | Job::CleanUp | Job::HoldVolumes => Outcome::Done,
+        Job::Revision { .. } | Job::CleanUp | Job::HoldVolumes | Job::Mirror { .. } => Outcome::Done,
     }
 }
 
@@ -280,4 +281,24 @@ fn an_original_is_given_back_once_and_nothing_starts_meanwhile() {
         |job: &Job, _| Some(if *job == original() { found(OriginalState::GivenBack) } else { success_outcome(job) });
     fixture.run(50, respond).on(Event::EngineChanged).run(100, respond);
     assert_eq!(fixture.times(&original(), false), [0, 5]);
+}
+
+#[test]
+fn earlier_images_are_fetched_after_the_current_ones_and_retried_slowly() {
+    let mirror = Job::Mirror { workload: web(), added: ADDED };
+    let mut mirroring = view(&[2], None);
+    mirroring.preparations.get_mut(&web()).unwrap().mirrored = [PinnedImage::default()].into();
+    let mut fixture = Fixture::default();
+    fixture.see(mirroring).run(10, |job, pulls| match job {
+        Job::Revision { .. } | Job::Mirror { .. } => (!pulls).then_some(Outcome::Lacking),
+        _ => Some(success_outcome(job)),
+    });
+    assert_eq!((fixture.times(&revision(2), true), fixture.times(&mirror, true)), (vec![0], vec![]));
+
+    fixture.run(1_000, |job, pulls| match job {
+        Job::Mirror { .. } => Some(if pulls { delayed() } else { Outcome::Lacking }),
+        _ => Some(success_outcome(job)),
+    });
+    assert_eq!(fixture.times(&mirror, true), [10, 11, 13, 17, 25, 41, 73, 137, 265, 521, 821]);
+    assert!(fixture.may_start(2));
 }

@@ -98,14 +98,15 @@ pub(crate) fn to_replicas<'a>(records: &'a WorkloadRecords, linked: &LinkedHosts
     links
 }
 
-/// The links over which container hosts get images. Their targets are the nodes that pinned the newest images, and the
-/// workload's first few hosts. A full mesh would need a circuit for each pair of hosts.
+/// The links over which container hosts get images. Their targets are the nodes that pinned the newest images, the
+/// workload's first few hosts, and the hosts that were drained last. A full mesh would need a circuit for each pair of hosts.
 pub(crate) fn to_images(records: &WorkloadRecords) -> Vec<ReplicaLink<'_>> {
     let mut links = Vec::new();
     for (workload, record) in records.workloads.iter().filter(|(_, record)| record.needs_preparation()) {
-        let hosts: BTreeSet<NodeId> = record.hosts().collect_set();
-        let mut sources = first_sources(record.image_sources());
-        sources.append(&mut first_sources(record.hosts()));
+        let mut sources = record.image_mirrors();
+        let hosts: BTreeSet<NodeId> = record.hosts().chain(sources.iter().copied()).collect_set();
+        sources.append(&mut first_sources(record.image_sources()));
+        sources.append(&mut first_sources(record.hosts_before_drains()));
         let to = |target| for_transfers(LinkId::to_images(record.added, target), workload, record, target);
         links.extend(sources.into_iter().filter_map(|target| to(target).used_by(&hosts)));
     }

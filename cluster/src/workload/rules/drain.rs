@@ -1,5 +1,7 @@
 //! Rules for taking nodes out of service by draining or removing them.
 
+use postroad_core::level::Level;
+
 use super::{data, refusals::name_of};
 use crate::{
     capability::{Applied, ClusterInfo, Entry},
@@ -26,6 +28,11 @@ pub(crate) fn set(
         return Ok(Applied::Unchanged);
     }
     records.drained.retain(|node| cluster.node_name(*node).is_some());
+    if is_drained && cluster.check_level(Level(6)).is_ok() {
+        for record in records.workloads.values_mut() {
+            record.note_drain(node, &records.drained);
+        }
+    }
     let what = if is_drained { "is drained of workloads" } else { "may run workloads again" };
     Ok(Applied::audited(format!("node {} {what}", name_of(node, cluster))))
 }

@@ -131,6 +131,14 @@ impl Access {
         self.call(request, move |_, truth| act(truth.machine(host)))
     }
 
+    async fn ensure(&self, digest: String, peers: Option<&dyn ImagePeers>) -> Result<(), EngineError> {
+        let asked = digest.clone();
+        if self.on_machine(Request::Read, move |machine| Ok(machine.images.contains_key(&asked))).await? {
+            return Ok(());
+        }
+        self.pull(digest, peers.ok_or_else(|| missing("image"))?).await
+    }
+
     /// Gets an image from the registry, or else from another host.
     async fn pull(&self, digest: String, peers: &dyn ImagePeers) -> Result<(), EngineError> {
         sleep(if self.fault() == Some(EngineFault::SlowPulls) { SLOW_PULL_DURATION } else { PULL_DURATION }).await;
@@ -209,6 +217,11 @@ impl Engine for Access {
         })
     }
 
+    fn fetch_image(&self, image: PinnedImage, peers: Option<Arc<dyn ImagePeers>>) -> EngineFuture<()> {
+        let this = self.clone();
+        Box::pin(async move { this.ensure(image.digest, peers.as_deref()).await })
+    }
+
     fn prepare(&self, plan: Arc<ContainerPlan>, peers: Option<Arc<dyn ImagePeers>>) -> EngineFuture<()> {
         let this = self.clone();
         Box::pin(async move {
@@ -217,10 +230,7 @@ impl Engine for Access {
             }
             let all: Vec<String> = digests(&plan.program).collect();
             for digest in all {
-                let asked = digest.clone();
-                if !this.on_machine(Request::Read, move |machine| Ok(machine.images.contains_key(&asked))).await? {
-                    this.pull(digest, peers.as_deref().ok_or_else(|| missing("image"))?).await?;
-                }
+                this.ensure(digest, peers.as_deref()).await?;
             }
             Ok(())
         })

@@ -58,6 +58,7 @@ impl ApiState {
             rollouts: rollouts.collect(),
             as_of: state.version.0,
             entry: Some(entry),
+            default_stop_timeout_seconds: record.default_stop_timeout_seconds(),
         };
         Ok(endpoint::WORKLOAD_REHEARSE.answer(&workload).warn(warnings))
     }

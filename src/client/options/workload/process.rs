@@ -2,6 +2,7 @@
 
 use postroad_api::types::WorkloadSpec;
 use postroad_cluster::workload::{
+    container::ContainerKind,
     limits::{STOP_TIMEOUT_SECONDS, STOP_TIMEOUT_SECONDS_MAX},
     restart::DELAY_SECONDS_MAX,
     settings::ProcessSignal,
@@ -18,16 +19,17 @@ pub(super) const OPTIONS: &[Entry] = &[
         "stop-timeout",
         "SECONDS",
         Kind::Text,
-        "The time between the stop signal and SIGKILL when a replica is stopped, restarted or moved [default: 30]",
+        "The time between the stop signal and SIGKILL when a replica is stopped, restarted or moved \
+         [default: 30, or 10 for an --image container without data]",
         |spec| one(spec.stop_timeout_seconds),
-        |spec, text| put(&mut spec.stop_timeout_seconds, number_unless(STOP_TIMEOUT_SECONDS, text)),
+        set_stop_timeout,
     )
     .key(Key::new(
         "stop_timeout_seconds",
         KeyKind::Number(1, STOP_TIMEOUT_SECONDS_MAX),
         "60",
         "The number of seconds between the stop signal and SIGKILL when a replica is stopped, restarted or moved. If \
-         unset, it is 30.",
+         unset, it is 30, or 10 for a container from `image` that has no data.",
         "a database needs time to save its data, but in strict mode the next replica waits that long",
     )),
     Entry::new(
@@ -191,6 +193,15 @@ fn signal(text: &str) -> Result<Option<ProcessSignal>, String> {
     }
     let known = || format!("it must be one of {}", ProcessSignal::ALL.map(ProcessSignal::as_str).join(", "));
     text.trim().parse().map(Some).map_err(|_| known())
+}
+
+fn set_stop_timeout(spec: &mut WorkloadSpec, text: &str) -> Result<(), String> {
+    // The default of a single container depends on its data, so any value is stored.
+    let seconds = match spec.kind() {
+        Some(ContainerKind::Container | ContainerKind::Deployment) => number(text),
+        Some(ContainerKind::Compose) | None => number_unless(STOP_TIMEOUT_SECONDS, text),
+    };
+    put(&mut spec.stop_timeout_seconds, seconds)
 }
 
 fn show_stop(spec: &WorkloadSpec) -> Vec<Line> {

@@ -357,6 +357,11 @@ impl Engine for SystemEngine {
         })
     }
 
+    fn fetch_image(&self, image: PinnedImage, peers: Option<Arc<dyn ImagePeers>>) -> EngineFuture<()> {
+        let images = BTreeMap::from([(String::new(), image)]);
+        self.with(|shared| async move { shared.images.ensure(&images, peers.as_deref()).await.map(drop) })
+    }
+
     fn keep_volumes(&self, claims: VolumeClaims) -> EngineFuture<()> {
         self.with(|shared| async move { shared.keep_volumes(claims).await })
     }
@@ -431,7 +436,7 @@ impl Engine for SystemEngine {
         let body = json!({ "RestartPolicy": { "Name": name, "MaximumRetryCount": retries } });
         self.with(|shared| async move {
             match shared.post_action(&container, "update", &body).await {
-                // Podman 4 does not have this endpoint, and returns the same error as for a missing container.
+                // Podman before 5.1 does not have this endpoint, and returns the same error as for a missing container.
                 Err(error) if error.kind == EngineErrorKind::Missing => {
                     shared.client.get(&format!("/containers/{}/json", escaped(&container))).await?;
                     Err(EngineError::refused(

@@ -263,3 +263,53 @@ fn a_workload_stays_with_its_data_while_a_rollback_may_return_to_it() {
     cluster.reach(Done, 150);
     assert_eq!(set(&mut cluster, MountKind::Scratch, &[1, 2]), None);
 }
+
+#[test]
+fn only_a_new_container_without_data_gets_the_short_stop_timeout() {
+    type Edit = fn(&mut WorkloadSpec);
+    let with_volume: Edit = |spec| {
+        let mount = Mount { target: "/data".to_owned(), source: "data".to_owned(), ..Mount::default() };
+        spec.program.containers.as_mut().unwrap().mounts.push(mount);
+    };
+    let cases: [(u8, Edit, u64); 5] = [
+        (6, |_| {}, 10),
+        (5, |_| {}, 30),
+        (6, |spec| spec.stop_timeout_seconds = Some(30), 30),
+        (6, with_volume, 30),
+        (6, |spec| spec.program = program("one"), 30),
+    ];
+    for (row, (added_at, edit, expected)) in cases.into_iter().enumerate() {
+        let mut cluster = Cluster::empty(Level(added_at), 3);
+        let mut spec = Box::new(spec(Policy::STRICT, &[1]));
+        edit(&mut spec);
+        cluster.apply(WorkloadAction::Put { name: api(), spec, changed: None }).unwrap();
+        cluster.info.level = Level(6);
+        cluster.pass(30);
+        let view = cluster.view(1);
+        assert_eq!(view.replicas().next().unwrap().1.stop_timeout().as_secs(), expected, "row {row}");
+    }
+}
+
+#[test]
+fn drained_hosts_keep_their_images_from_level_6_on_and_are_limited_after_they_resume() {
+    for level in [5, 6] {
+        let mut cluster = Cluster::empty(Level(level), 20);
+        cluster.apply(WorkloadAction::Put { name: api(), spec: Box::new(spec(THREE, &[])), changed: None }).unwrap();
+        cluster.reach(Done, 100);
+        let mut drained = Vec::new();
+        for _ in 0..10 {
+            let node = NodeId(cluster.places()[0]);
+            cluster.apply(WorkloadAction::Drain { node, is_drained: true }).unwrap();
+            cluster.pass(60);
+            drained.push(node);
+        }
+        let keeping = drained.iter().filter(|node| cluster.view(node.0).preparations.contains_key(&api()));
+        assert_eq!(keeping.count(), if level == 6 { 10 } else { 0 });
+
+        for node in drained {
+            cluster.apply(WorkloadAction::Drain { node, is_drained: false }).unwrap();
+        }
+        cluster.apply(WorkloadAction::Drain { node: NodeId(cluster.places()[0]), is_drained: true }).unwrap();
+        assert_eq!(cluster.record().drained_hosts.len(), if level == 6 { 8 } else { 0 });
+    }
+}
