@@ -7,8 +7,8 @@
 //! | Phase | Modules |
 //! |---|---|
 //! | Read the current state | [`present`] |
-//! | Merge a workload's flags and pin its images | [`draft`], [`images`], [`mounts`], [`jobs`], [`failover`] |
-//! | Describe what a change restarts or moves | [`update`], `effects`, `gaps` |
+//! | Merge a workload's flags and pin its images | [`draft`], [`images`], [`mounts`], [`ports`], [`jobs`], [`failover`] |
+//! | Describe what a change restarts, moves or loses | [`update`], [`losses`], `effects`, `gaps` |
 //! | Plan and execute | This module |
 //! | Wait for the result | [`rollout`], [`data`], `restore`, `backups`, [`wait`], [`goal`], [`outcome`] |
 
@@ -25,9 +25,11 @@ pub mod goal;
 pub mod hosts;
 pub mod images;
 pub mod jobs;
+pub mod losses;
 #[doc(hidden)]
 pub mod mounts;
 pub mod outcome;
+pub mod ports;
 pub mod present;
 #[doc(hidden)]
 pub mod restore;

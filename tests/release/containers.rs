@@ -154,7 +154,7 @@ fn a_file_is_applied_once_and_again(env: &EngineEnv) {
     let site = ContainerSite { name: "blog", kind: Kind::Compose, port: 8004 };
     let path = env.hosts.path("blog.toml");
     let text = "[workload]\nname = 'blog'\non = 'par-1'\nmode = 'available'\ncompose = 'blog/compose.yaml'\n\
-                prove_after_seconds = 1\ndrain_seconds = 0\n";
+                prove_after_seconds = 1\ndrain_seconds = 0\npublish = 'web:8004-8005=public'\n";
     std::fs::write(&path, text).unwrap();
     let apply = |flags: &str| env.hosts.cli(FRONT, &format!("workload apply {} {flags}", path.display()));
     site.source(env, "web:1");

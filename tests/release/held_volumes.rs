@@ -179,7 +179,8 @@ fn rollback_to_different_volume_warns_and_keeps_both_volumes() {
     terminal.ends_with(3);
     assert_eq!(workload(&env, "history shop")["current"], 2);
 
-    let output = env.hosts.cli(0, "workload rollback shop");
+    env.hosts.cli(0, "workload rollback shop").failed(3, "NOT_CONFIRMED");
+    let output = env.hosts.cli(0, "workload rollback shop --yes");
     assert!(output.text.contains(sentence) && !output.text.contains("sees whatever"), "{}", output.text);
     output.done();
     assert_eq!(prune(env.engine(0)), "shop_pg15\nshop_pg17");

@@ -143,7 +143,7 @@ fn adopted_project_keeps_data_through_updates_and_disable() {
     let asked = cli(&env, &format!("set shop {moved}")).failed(3, "NOT_CONFIRMED");
     assert!(asked.contains("instead of the volume shop_cache"), "{asked}");
 
-    cli(&env, "rollback shop").done();
+    cli(&env, "rollback shop --yes").done();
     cli(&env, &format!("set shop {own}")).done();
     inside(&env, "db", "echo later >>/db/mark");
     cli(&env, "disable shop --on fra-1 --yes").done();
@@ -160,7 +160,8 @@ fn project_added_from_files_creates_mount_sources_once_and_reuses_them() {
     let first = write(&env, "first", &text);
     let second = write(&env, "second", &text);
     engine.run("head -c 3000000 /dev/urandom >first/files/large");
-    let add = |files: &str, more: &str| cli(&env, &format!("add shop {files} --mode available --prove-after 1 {more}"));
+    let options = "--mode available --prove-after 1 --publish web:8080=public";
+    let add = |files: &str, more: &str| cli(&env, &format!("add shop {files} {options} {more}"));
     add(&first, "--on any").failed(3, "AVAILABILITY_HAS_MOUNTS");
     cli(&env, "add plain --image db:1 --on any").failed(3, "AVAILABILITY_HAS_MOUNTS");
     add(&first, "--on fra-1 --mount cahce=scratch").failed(2, "USAGE");
@@ -258,7 +259,7 @@ fn a_container_keeps_its_volumes_until_they_are_declared_scratch() {
 
     let refused = cli(&env, "set db --on ams-1").failed(3, "AVAILABILITY_HAS_MOUNTS");
     assert!(refused.contains("--mode strict"), "{refused}");
-    cli(&env, "set db --mount /db=scratch --mount /wal=scratch").done();
+    cli(&env, "set db --mount /db=scratch --mount /wal=scratch --yes").done();
     run("touch /db/new");
     cli(&env, "restart db").done();
     assert_eq!(run("ls /db"), "");

@@ -5,12 +5,16 @@ use std::collections::{BTreeMap, BTreeSet};
 use postroad_core::codec::Since;
 use serde::{Deserialize, Serialize};
 
-use self::mount::{HostUse, Mount, MountKind};
+use self::{
+    mount::{HostUse, Mount, MountKind},
+    port_access::PortAccess,
+};
 use super::limits::{IMAGE_NAME_BYTES_MAX, SERVICE_BYTES_MAX};
 use crate::id::{NodeId, Version};
 
 pub mod mount;
 pub mod original;
+pub mod port_access;
 pub mod preparation;
 mod retention;
 
@@ -72,6 +76,10 @@ pub struct ContainerSpec {
     pub mount_kinds: BTreeMap<String, MountKind>,
     #[serde(default, with = "Since::<3>")]
     pub host_uses: BTreeSet<HostUse>,
+    /// The operator's answers for the ports without an address, keyed by names such as `db:5432`. The definition
+    /// already has the resulting addresses.
+    #[serde(default, with = "Since::<6>")]
+    pub port_access: BTreeMap<String, PortAccess>,
 }
 
 impl ContainerSpec {
@@ -102,6 +110,7 @@ impl ContainerSpec {
             mounts,
             mount_kinds: _,
             host_uses,
+            port_access: _,
         } = self;
         (kind, service, definition) == (&other.kind, &other.service, &other.definition)
             && (*is_untied, *uses_host_network) == (other.is_untied, other.uses_host_network)
@@ -116,7 +125,8 @@ impl ContainerSpec {
         let images: usize = self.images.iter().map(|(service, image)| service.len() + image.bytes()).sum();
         let words = self.mounts.iter().flat_map(Mount::texts).chain(self.mount_kinds.keys().map(String::as_str));
         let files: usize = self.file_images().map(PinnedImage::bytes).sum();
-        self.service.len() + images + files + words.map(str::len).sum::<usize>()
+        let ports: usize = self.port_access.keys().map(String::len).sum();
+        self.service.len() + images + files + ports + words.map(str::len).sum::<usize>()
     }
 }
 

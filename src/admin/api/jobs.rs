@@ -190,7 +190,8 @@ impl ApiState {
                 })
             }
             Task::Storage(task) => {
-                let failed = if matches!(task, StorageTask::Pull { .. }) { not_pinned } else { storage_failed };
+                let is_pull = matches!(task, StorageTask::Pull { .. } | StorageTask::PinFromRegistry { .. });
+                let failed = if is_pull { not_pinned } else { storage_failed };
                 let working = engine?.storage(task);
                 Box::pin(async move { working.await.map_err(failed) })
             }

@@ -375,8 +375,6 @@ fn workload(source: &Source, prepared: Prepared) -> Change {
     lines.extend(update.lines().lines().map(str::trim).filter(|line| !line.is_empty()).map(str::to_owned));
     let is_defined = draft.definition_base64.is_some() && update.differences.is_empty();
     lines.extend(is_defined.then(|| "+ the definition in its Compose files".to_owned()));
-    let moved = draft.mounts.changed.iter();
-    lines.extend(moved.map(|change| printable(&format!("! {change}; the old data is kept, but not copied")).into()));
     lines.extend(
         lines
             .is_empty()

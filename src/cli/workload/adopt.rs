@@ -292,7 +292,7 @@ pub(super) fn check(
         promises: found.lines(name, &containers, &[]),
         found: obstacles,
         notes: found.notes(stays).cloned().chain(no_spare).chain(few_relays).collect(),
-        has_outage: false,
+        ..Report::default()
     };
     let has_data = containers.anchor().is_some_and(|anchor| anchor.is_data());
     let spec = &WorkloadSpec { containers: Some(containers), ..WorkloadSpec::default() };

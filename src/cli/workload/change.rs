@@ -12,7 +12,7 @@ use postroad_client::{
     answer::with_exact_spec,
     options::workload::{Flags, addresses, changes::changes, data::has_standby, undo},
     plan::{
-        Present, Step, Wanted, carry_out, data::owner, draft::Draft, goal::Goal, outcome::Outcome, plan, present,
+        Present, Step, Wanted, carry_out, data::owner, draft::Draft, goal::Goal, jobs, outcome::Outcome, plan, present,
         rollout::Subject, update::Update,
     },
 };
@@ -24,9 +24,7 @@ use super::{
     data, file,
     flags::Sending,
     follow::{Follower, Following},
-    give_back, images, mounts,
-    other_data::DataChange,
-    secrets, text, urls,
+    give_back, images, mounts, other_data, secrets, text, urls,
     wait::wait,
 };
 use crate::cli::{Context, certificate, confirm, options::Parsed, passphrase, read};
@@ -165,18 +163,10 @@ pub(super) fn set(
 }
 
 fn print_effects(context: &Context, name: &Name, update: &Update) {
-    if update.has_changes() {
-        let lines = format!("changes to workload {name}:{}", update.lines());
+    if update.has_changes() || !update.kept.is_empty() {
+        let heading = if update.has_changes() { "changes to" } else { "plan for" };
+        let lines = format!("{heading} workload {name}:{}", update.lines());
         ProgressOutput::new(context.style, context.global.json).line(lines);
-    } else {
-        print_kept_images(context, update);
-    }
-}
-
-/// Lists the kept images of a command that prints no plan.
-fn print_kept_images(context: &Context, update: &Update) {
-    for line in &update.kept {
-        ProgressOutput::new(context.style, context.global.json).line(line);
     }
 }
 
@@ -310,7 +300,7 @@ pub(super) fn apply(
     }
     let steps = plan(Wanted::DeclaredWorkload(&draft), &before.clone().map_or_default(Present::from))?;
     let Some((spec, is_redefined)) = steps.iter().find_map(Step::workload) else {
-        print_kept_images(context, &update);
+        print_effects(context, &name, &Update { kept: update.kept, ..Update::default() });
         return Ok(draft.done.add_to(nothing_to_change(context, page, following)?).warn(draft.warnings));
     };
     let what = format!("workload {name} {}", if before.is_some() { "will change" } else { "will be added" });
@@ -343,9 +333,7 @@ pub(super) fn rollback(
     yes: bool,
     following: &Following,
 ) -> Result<Output, Failure> {
-    // Only ask interactively, because a script must not block. The result includes a warning in both cases.
-    let may_ask = !yes && passphrase::is_interactive();
-    let revision = if may_ask { confirm_rollback(context, name, revision)? } else { revision };
+    let revision = if yes { revision } else { confirm_rollback(context, name, revision)? };
     let note = present::history(&context.client()?, name)
         .ok()
         .and_then(|(history, _)| secrets::rollback_note(&history, revision.or(history.rollback_target)?));
@@ -365,18 +353,21 @@ pub(super) fn rollback(
     Ok(output.warn(accepted_warnings).warn(warning))
 }
 
-/// Asks for confirmation if a rollback switches to different data or to a previous value of a secret. Returns the
-/// revision that was checked, because the default target may change while the prompt is open.
+/// Asks for confirmation if a rollback takes data away, opens a port, or switches to a previous value of a secret.
+/// Returns the revision that was checked, because the default target may change while the prompt is open.
 fn confirm_rollback(context: &Context, name: &Name, revision: Option<u32>) -> Result<Option<u32>, Failure> {
-    let (history, _) = present::history(&context.client()?, name)?;
+    let history = match present::history(&context.client()?, name) {
+        Ok((history, _)) => history,
+        // A node that keeps no history has no revision to compare, and rejects the rollback itself.
+        Err(failure) if jobs::is_too_old(&failure) => return Ok(revision),
+        Err(failure) => return Err(failure),
+    };
     let Some(target) = revision.or(history.rollback_target) else { return Ok(None) };
-    if let Some(change) = DataChange::between(&history, history.current, target)
-        && change.needs_confirmation()
-        && let Some(sentence) = change.sentence()
-    {
-        confirm(false, &sentence)?;
+    if let Some(question) = other_data::rollback_question(&history, target) {
+        confirm(false, &question)?;
     }
-    if let Some(question) = secrets::rollback_question(&history, target) {
+    // A script gets a warning with the result instead.
+    if let Some(question) = secrets::rollback_question(&history, target).filter(|_| passphrase::is_interactive()) {
         confirm(false, &question)?;
     }
     Ok(Some(target))

@@ -6,6 +6,8 @@ mod losses;
 pub(super) mod standby;
 pub(super) mod stored;
 
+use std::collections::BTreeSet;
+
 use postroad_api::{
     status::workload::{WorkloadState, WorkloadStatus, verdict::Reason},
     types::{Obstacle, Workload},
@@ -15,7 +17,7 @@ use postroad_cluster::{
     id::Name,
     printable::{printable, some},
     refusal::Kind,
-    workload::{Mode, WorkloadKind, container::ContainerSpec, lease::Terms},
+    workload::{Mode, WorkloadKind, container::ContainerSpec, data::DataRoot, lease::Terms},
 };
 use postroad_host::output::{
     format,
@@ -38,6 +40,9 @@ pub(super) struct Report {
     /// Whether `promises` lists a failure that the workload would not survive. This alone is not an obstacle.
     #[serde(skip)]
     pub(super) has_outage: bool,
+    /// The data that a previewed change would create.
+    #[serde(skip)]
+    pub(super) to_create: BTreeSet<DataRoot>,
 }
 
 pub(super) fn finding(code: &str, message: String, hint: impl Into<String>) -> Obstacle {
@@ -95,7 +100,7 @@ pub(super) fn report(workload: &Workload) -> Report {
     let anchor =
         workload.spec.containers.as_ref().and_then(ContainerSpec::anchor).filter(|_| workload.spec.on.len() == 1);
     promises.extend(anchor.map(|anchor| format!("it cannot fail over to another node, because it {}", anchor.reason)));
-    Report { promises, found, notes, has_outage: losses::has_outage(workload) }
+    Report { promises, found, notes, has_outage: losses::has_outage(workload), to_create: BTreeSet::new() }
 }
 
 /// Describes the delay that dependencies between a project's services add to each start, and therefore to a failover.

@@ -21,14 +21,14 @@ use postroad_client::{
 use postroad_cluster::{
     id::Name,
     printable::printable,
-    workload::{WorkloadKind, limits::VOTERS_MIN},
+    workload::{WorkloadKind, data::DataRoot, limits::VOTERS_MIN},
 };
 use serde_json::json;
 
 use super::{
     check::{self, Report, finding},
     data::measure::Subject,
-    examination::examine,
+    examination::examine_change,
     images, mounts,
 };
 use crate::cli::{Context, passphrase};
@@ -47,7 +47,9 @@ pub(super) fn set(context: &Context, name: &Name, flags: &Flags, yes: bool) -> R
     // The draft is resolved exactly as for the real change. A dry run never prompts, and assumes that a user at a
     // terminal would agree.
     let mut update = images::resolve(context, &mut draft, flags, Some(&before), yes || passphrase::is_interactive())?;
-    let storage = check_storage(context, &mut draft)?;
+    update.add_gaps(&client, &draft, &before)?;
+    let new_roots: Vec<DataRoot> = draft.mounts.new.iter().filter_map(|new| data::root(&new.wanted.mount)).collect();
+    check_storage(context, &mut draft)?;
     let definition_base64 = draft.definition_base64.clone();
     let body = WorkloadSet { spec: draft.spec.clone(), changed: before.changed, definition_base64 };
     let response = client.send(endpoint::WORKLOAD_REHEARSE.with(name, &body))?;
@@ -60,41 +62,46 @@ pub(super) fn set(context: &Context, name: &Name, flags: &Flags, yes: bool) -> R
         plan.extend(update.kept);
     } else {
         heading = format!("workload {name} would change:");
-        update.add_gaps(&client, &draft, &before)?;
         let changed = changes(Some(&before.spec), &after.spec, false);
         plan.extend(changed.lines().map(|line| line.trim().to_owned()));
         let general = general_effect(&before, &after, &update);
         let effects = std::mem::take(&mut update.effects);
         let gaps = std::mem::take(&mut update.gaps);
         plan.extend(update.lines().lines().skip(1).map(|line| line.trim().to_owned()));
-        plan.extend(storage.into_iter().chain(general).chain(effects).chain(gaps));
+        plan.extend(general.into_iter().chain(effects).chain(gaps));
     }
     warnings.append(&mut draft.warnings);
     if !flags.has("url") {
         warnings.extend(addresses::replaced(&before.spec.from, &draft.spec.from));
     }
     let report = if keeps_status(&before.spec, &after.spec) {
-        examine(&client, &Workload { status: before.status, ..after })
+        examine_change(&client, &Workload { status: before.status, ..after }, &new_roots)
     } else {
-        predict(&client, &before, after)?
+        predict(&client, &before, after, &new_roots)?
     };
+    plan.extend(report.to_create.iter().map(|root| match root {
+        DataRoot::Volume(name) => format!("+ the volume {name} will be created"),
+        DataRoot::Path(path) => format!("+ {path} will be created"),
+    }));
 
     let mut lines = vec![heading];
     lines.extend(plan.iter().map(|line| format!("  {}", printable(line))));
     lines.push(report.output(name, context.style).human);
     // Findings do not affect the exit status, because the change would be accepted regardless.
-    Ok(Output::new(json!({ "workload": name, "plan": plan, "check": report }), lines.join("\n")).warn(warnings))
+    let mut data = json!({ "workload": name, "plan": plan, "check": report });
+    if let Some(kept) = draft.done.fields.remove("kept_images") {
+        data["kept_images"] = kept;
+    }
+    Ok(Output::new(data, lines.join("\n")).warn(warnings))
 }
 
-/// Fails if the node could not provide the draft's mounts or ports. Returns a line for each change to its files.
-fn check_storage(context: &Context, draft: &mut Draft) -> Result<Vec<String>, Failure> {
-    let settled = &draft.mounts;
-    mounts::ports::require_free(&context.client()?, &draft.name, settled)?;
-    let moved = settled.changed.iter().map(|change| format!("! {change}; the old data is kept, but not copied"));
-    let lines = moved.collect();
+/// Fails if the node could not provide the draft's mounts or ports.
+fn check_storage(context: &Context, draft: &mut Draft) -> Result<(), Failure> {
+    mounts::ports::require_free(&context.client()?, &draft.name, &draft.mounts)?;
+    // The plan already lists these.
+    draft.mounts.changed.clear();
     draft.is_preview = true;
-    mounts::create_sources(context, draft, true)?;
-    Ok(lines)
+    mounts::create_sources(context, draft, true)
 }
 
 /// Describes what the update's own lines leave unsaid: that nothing happens to the replicas, or that a project has a
@@ -129,7 +136,7 @@ fn keeps_status(before: &WorkloadSpec, after: &WorkloadSpec) -> bool {
 
 /// Checks the spec, data and nodes of a workload that the leader has not placed yet. There is no failure forecast,
 /// because the leader only chooses voters and spares after the change.
-fn predict(client: &Client, before: &Workload, mut after: Workload) -> Result<Report, Failure> {
+fn predict(client: &Client, before: &Workload, mut after: Workload, new_roots: &[DataRoot]) -> Result<Report, Failure> {
     let name = &before.name;
     let engines = jobs::engines(client)?;
     let home = data::owner(before);
@@ -140,8 +147,10 @@ fn predict(client: &Client, before: &Workload, mut after: Workload) -> Result<Re
     }
     let spec = &after.spec;
     let mut report = check::report(&after);
-    let owner = home.filter(|node| spec.on.contains(node)).or(spec.on.first()).map_or("", String::as_str);
-    Subject { name, spec, owner, original: Vec::new() }.check(client, &mut report);
+    // Existing data is measured where it is now, even if the change moves it.
+    let owner = home.filter(|node| spec.on.contains(node) || data::has_data(&before.spec));
+    let owner = owner.or(spec.on.first()).map_or("", String::as_str);
+    Subject { name, spec, owner, original: Vec::new() }.check_change(client, new_roots, &mut report);
     check::stored::add_lifecycle_notes(client, &after, &mut report);
     if needs_more_relays {
         let message = format!("failover requires {VOTERS_MIN} relays, but the cluster has {}", engines.relays);

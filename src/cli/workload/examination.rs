@@ -2,6 +2,7 @@
 
 use postroad_api::types::Workload;
 use postroad_client::Client;
+use postroad_cluster::workload::data::DataRoot;
 
 use super::{
     check::{self, Report},
@@ -9,8 +10,13 @@ use super::{
 };
 
 pub(super) fn examine(client: &Client, workload: &Workload) -> Report {
+    examine_change(client, workload, &[])
+}
+
+/// Examines a workload as it would be after a change that creates the `new` roots.
+pub(super) fn examine_change(client: &Client, workload: &Workload, new: &[DataRoot]) -> Report {
     let mut report = check::report(workload);
-    measure::check(client, workload, &mut report);
+    measure::check(client, workload, new, &mut report);
     check::stored::add_lifecycle_notes(client, workload, &mut report);
     report
 }

@@ -21,7 +21,7 @@ const HEADINGS: [(&str, &[&str]); 9] = [
         "health", "health-tcp", "health-command", "health-interval", "health-timeout", "health-threshold",
         "health-start-period", "prove-after",
     ]),
-    ("Containers", &["kind", "link", "mount", "host", "tie", "loopback"]),
+    ("Containers", &["kind", "link", "mount", "publish", "host", "tie", "loopback"]),
     ("Data", &["data-in", "copy-every", "max-pause", "keep-earlier", "promote-after", "max-loss"]),
     ("Traffic", &["from", "protocol", "request-buffer", "reserved"]),
     ("Processes", &["user", "group", "workdir", "stop-signal", "reload-signal"]),
@@ -118,7 +118,7 @@ pub(super) struct Check;
 
 impl Table for Check {
     fn arguments() -> Vec<Arg> {
-        const PROJECT_FLAGS: [&str; 5] = ["on", "replicas", "mode", "mount", "env"];
+        const PROJECT_FLAGS: [&str; 6] = ["on", "replicas", "mode", "mount", "publish", "env"];
         let mut arguments = Vec::new();
         for field in &TABLE {
             if field.flag == "compose" {

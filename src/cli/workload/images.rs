@@ -12,7 +12,7 @@ use postroad_client::{
     plan::{
         draft::Draft,
         images::{Progress, Supply},
-        jobs,
+        jobs, losses,
         update::{self, Update},
     },
 };
@@ -25,6 +25,7 @@ use postroad_services::workload::docker::{
     definition::{service_with_port, without_start_first},
     images::local,
 };
+use serde_json::json;
 
 use super::{
     check::forwarded,
@@ -119,7 +120,14 @@ pub(super) fn resolve(
     }
     // Resolving the mounts consumes the description.
     let volume_options = draft.described.as_ref().map(outdated::volume_options);
+    let written = draft.definition.clone();
     mounts::resolve(context, draft, before, choice.as_ref())?;
+    mounts::ports::access::settle(&client, draft, written.as_ref(), flags, before, yes)?;
+    if let Some(before) = before {
+        let losses = losses::between(&before.spec, &draft.spec);
+        draft.mounts.changed.extend(losses);
+    }
+    report_kept_images(context, draft);
     if let Some((before, volume_options)) = before.zip(volume_options) {
         outdated::check_networks(&client, draft, before)?;
         outdated::warn_of_volumes(&client, draft, before, &volume_options);
@@ -151,6 +159,18 @@ pub(super) fn resolve(
         ));
     }
     Ok(update)
+}
+
+/// Adds the kept images to the command's JSON. They are also warnings there, because the JSON has no plan.
+fn report_kept_images(context: &Context, draft: &mut Draft) {
+    let kept = update::kept_images(draft);
+    if kept.is_empty() {
+        return;
+    }
+    draft.done.fields.insert("kept_images".to_owned(), json!(kept));
+    if context.global.json {
+        draft.warnings.extend(kept.into_iter().map(|kept| kept.message));
+    }
 }
 
 /// Asks before honoring `start-first` in a workload that has ignored it so far, because that workload was guaranteed

@@ -29,7 +29,7 @@ use postroad_client::{
         data,
         draft::Draft,
         images::sentence,
-        jobs,
+        jobs, losses,
         mounts::{self, Known, NewSource},
     },
 };
@@ -120,9 +120,6 @@ pub(super) fn resolve(
         port_warning = ports::leave_out_ingress(&client, node, definition, &mut spec, containers(before))?;
         if spec.host_uses.contains(&HostUse::Ports) {
             requested_ports = published(definition);
-        }
-        if choice.is_some() && !draft.is_preview && !requested_ports.is_empty() {
-            draft.warnings.push(format!("the project's ports are published on {node}, as they would be with Compose"));
         }
     }
     if let Some(warning) = &port_warning {
@@ -215,13 +212,13 @@ pub(super) fn check_anchor(draft: &Draft, containers: &ContainerSpec) -> Result<
     Ok(anchor.check(&draft.name, spec.on.len(), spec.policy.replicas, has_slots)?)
 }
 
-/// Asks for confirmation if a mount's source changes or loses files, then uploads file images and has the node create
+/// Asks for confirmation if a service loses data or a mount loses files, then uploads file images and has the node create
 /// the new sources. Existing sources are never touched. For a preview, this only checks for obstacles.
 pub(super) fn create_sources(context: &Context, draft: &mut Draft, yes: bool) -> Result<(), Failure> {
     let settled = std::mem::take(&mut draft.mounts);
     if !settled.changed.is_empty() {
-        let what = format!("{}. The old data remains on the node, but is not copied", settled.changed.join("; "));
-        confirm(yes, &printable(&what))?;
+        confirm(yes, &losses::question(&settled.changed))?;
+        draft.warnings.extend(settled.changed.iter().map(|loss| format!("{loss}; the old data remains on the node")));
     }
     if !draft.is_preview {
         removals::require_consent(&draft.config_files, yes)?;

@@ -2,11 +2,26 @@
 
 use std::collections::BTreeSet;
 
-use postroad_api::types::WorkloadHistory;
+use postroad_api::types::{WorkloadHistory, WorkloadSpec};
+use postroad_client::plan::{losses, ports};
 use postroad_cluster::{
     printable::{printable, some},
     workload::container::mount::{Mount, MountKind},
 };
+
+/// Lists what a rollback to `target` needs confirmation for: data that a service loses, older data that it returns to,
+/// and ports that become public.
+pub(super) fn rollback_question(history: &WorkloadHistory, target: u32) -> Option<String> {
+    let current = revision_spec(history, history.current)?;
+    let restored = revision_spec(history, target)?;
+    let mut lines = losses::between(current, restored);
+    let change = DataChange::between(history, history.current, target)?;
+    if !change.returned.is_empty() || !lines.is_empty() {
+        lines.extend(change.sentence());
+    }
+    lines.extend(ports::reopened(current, restored));
+    (!lines.is_empty()).then(|| lines.join("\n"))
+}
 
 /// How the data of two revisions differs.
 pub(super) struct DataChange {
@@ -16,8 +31,6 @@ pub(super) struct DataChange {
     returned: BTreeSet<String>,
     /// The data that the rollback leaves behind.
     left: BTreeSet<String>,
-    /// Whether the target mounts something else in place of any data.
-    is_replaced: bool,
 }
 
 impl DataChange {
@@ -28,14 +41,8 @@ impl DataChange {
 
     fn new(from: u32, before: &[Mount], to: u32, after: &[Mount]) -> Self {
         let left = unshared_data(before, after);
-        let is_replaced = left.iter().any(|mount| in_same_place(mount, after).is_some());
         let returned = unshared_data(after, before);
-        Self { from, to, returned: storages(&returned), left: storages(&left), is_replaced }
-    }
-
-    /// Returns whether a service switches to different data. Dropping a new mount alone needs no confirmation.
-    pub(super) fn needs_confirmation(&self) -> bool {
-        self.is_replaced || !self.returned.is_empty()
+        Self { from, to, returned: storages(&returned), left: storages(&left) }
     }
 
     /// Returns `None` if both revisions use the same data.
@@ -56,9 +63,12 @@ impl DataChange {
     }
 }
 
+fn revision_spec(history: &WorkloadHistory, number: u32) -> Option<&WorkloadSpec> {
+    history.revisions.iter().find(|revision| revision.number == number).map(|revision| &revision.spec)
+}
+
 fn revision_mounts(history: &WorkloadHistory, number: u32) -> Option<&[Mount]> {
-    let revision = history.revisions.iter().find(|revision| revision.number == number)?;
-    Some(revision.spec.containers.as_ref().map_or(&[][..], |containers| &containers.mounts))
+    Some(revision_spec(history, number)?.containers.as_ref().map_or(&[][..], |containers| &containers.mounts))
 }
 
 /// Returns the `data` mounts that the other revision does not have, or has replaced.
@@ -102,25 +112,24 @@ mod tests {
     }
 
     #[test]
-    fn rollback_needs_confirmation_only_if_a_service_gets_different_data() {
+    fn describes_the_data_that_only_one_revision_uses() {
         let old = volume("pg15", "/db");
         let swapped = "revision 1 uses different data: the volume pg15 instead of the volume pg17";
         let scratch = Mount { kind: MountKind::Scratch, ..old.clone() };
         let part = Mount { subpath: "17".to_owned(), ..old.clone() };
-        for (newer, older, words, asks) in [
-            (vec![old.clone()], vec![old.clone()], "", false),
-            (vec![volume("pg15", "/data")], vec![old.clone()], "", false),
-            (vec![volume("pg17", "/db")], vec![old.clone()], swapped, true),
-            (vec![volume("pg17", "/data")], vec![old.clone()], swapped, true),
-            (vec![part], vec![old.clone()], "the volume pg15 instead of 17 in the volume pg15", true),
-            (vec![scratch.clone()], vec![old.clone()], "the volume pg15, which revision 2 did not use", true),
-            (vec![old.clone()], vec![scratch], "revision 1 does not use the volume pg15", true),
-            (vec![old.clone(), volume("wal", "/wal")], vec![old.clone()], "does not use the volume wal", false),
+        for (newer, older, words) in [
+            (vec![old.clone()], vec![old.clone()], ""),
+            (vec![volume("pg15", "/data")], vec![old.clone()], ""),
+            (vec![volume("pg17", "/db")], vec![old.clone()], swapped),
+            (vec![volume("pg17", "/data")], vec![old.clone()], swapped),
+            (vec![part], vec![old.clone()], "the volume pg15 instead of 17 in the volume pg15"),
+            (vec![scratch.clone()], vec![old.clone()], "the volume pg15, which revision 2 did not use"),
+            (vec![old.clone()], vec![scratch], "revision 1 does not use the volume pg15"),
+            (vec![old.clone(), volume("wal", "/wal")], vec![old.clone()], "does not use the volume wal"),
         ] {
             let change = DataChange::new(2, &newer, 1, &older);
             let sentence = change.sentence().unwrap_or_default();
             assert!(sentence.contains(words) && sentence.is_empty() == words.is_empty(), "{words}: {sentence}");
-            assert_eq!(change.needs_confirmation(), asks, "{sentence}");
         }
     }
 }

@@ -29,7 +29,7 @@ use serde_json::json;
 use self::differences::{Difference, Project, Topic};
 use super::{
     adopt,
-    check::{addresses::find_taken, finding, forwarded::project_outline},
+    check::{addresses::find_taken, finding, forwarded},
     images, mounts,
 };
 use crate::cli::Context;
@@ -86,6 +86,11 @@ pub(super) fn check(
         Err(failure) => return Err(failure),
     }
     preview.differences = find_differences(&client, &draft, port_warning.as_deref())?;
+    if let Some(Obstacle { message, hint, .. }) = draft.port_question {
+        let question = Difference { kind: "ports", services: Vec::new(), message, hint, topic: Topic::Ports };
+        let index = preview.differences.iter().take_while(|difference| difference.topic == Topic::Ports).count();
+        preview.differences.insert(index, question);
+    }
     preview.on = draft.spec.on;
     Ok(preview.output(&name, is_verbose, context.style))
 }
@@ -119,11 +124,12 @@ fn find_differences(client: &Client, draft: &Draft, port_warning: Option<&str>) 
     let project = Project {
         name: draft.name.as_str(),
         spec,
-        outline: &project_outline(draft),
+        outline: &forwarded::project_outline(draft),
         has_lease: wants_lease && !awaits_relays,
         awaits_relays,
         has_level_4: nodes.level >= Level(4),
         has_podman: hosts.iter().any(|host| host.engine.version.starts_with("Podman")),
+        trusts_proxy: forwarded::is_configured(draft),
         port_warning,
         warnings: &draft.warnings,
         findings: &draft.findings,

@@ -15,7 +15,7 @@ use postroad_api::{
 use postroad_client::{
     Client,
     options::workload::Flags,
-    plan::{data, draft::Draft, images::is_meant, update},
+    plan::{draft::Draft, images::is_meant, update},
 };
 use postroad_cluster::{
     printable::printable,
@@ -23,9 +23,8 @@ use postroad_cluster::{
     workload::container::{ContainerSpec, mount::MountOrigin},
 };
 use postroad_core::level::Level;
-use postroad_services::workload::docker::{
-    compose::{ENV_FILES, Tool, UpdateFacts, VariableFiles, record_variable_sources},
-    definition::without_ports,
+use postroad_services::workload::docker::compose::{
+    ENV_FILES, Tool, UpdateFacts, VariableFiles, record_variable_sources,
 };
 
 use super::{mounts, place::is_remote};
@@ -150,12 +149,9 @@ fn overwritten_settings(client: &Client, before: &Workload, project: &Descriptio
     };
     let compare = |definition: &Definition| update::compare(client, &before.name, BASE64.encode(&definition.0));
     let mut differences = compare(definition)?.differences;
-    // The stored definition does not have the ports that the ingress uses, but the project still has them.
-    if differences.iter().any(|difference| difference.key == "ports")
-        && let Some(node) = data::owner(before)
-        && let Some((without, _)) = without_ports(definition, &mounts::ports::ingress_listeners(client, node)?)
-    {
-        let remaining = compare(&without)?.differences;
+    // The stored definition has addresses for its local ports, and does not have the ports that the ingress uses.
+    if differences.iter().any(|difference| difference.key == "ports") {
+        let remaining = compare(&mounts::ports::as_stored(client, definition, before)?)?.differences;
         differences.retain(|found| remaining.iter().any(|left| left.service == found.service && left.key == found.key));
     }
     differences.retain(|difference| difference.change != KeyChange::Added && !difference.key.is_empty());

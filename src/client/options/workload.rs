@@ -11,6 +11,7 @@ mod health;
 #[doc(hidden)]
 pub mod mounts;
 mod policy;
+pub(crate) mod ports;
 mod process;
 mod program;
 mod secrets;

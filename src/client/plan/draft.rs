@@ -4,7 +4,7 @@ use std::{collections::BTreeSet, path::PathBuf};
 
 use postroad_api::{
     Failure, Output,
-    types::{Description, Obstacle, Workload, WorkloadSpec},
+    types::{Definition, Description, Obstacle, Workload, WorkloadSpec},
 };
 use postroad_cluster::{
     id::Name,
@@ -27,6 +27,10 @@ pub struct Draft {
     pub spec: WorkloadSpec,
     /// A new container definition for the workload.
     pub definition_base64: Option<String>,
+    /// The definition that the command has read, even if it is not sent because the workload already has it.
+    pub definition: Option<Definition>,
+    /// The question about ports that a preview leaves open.
+    pub port_question: Option<Obstacle>,
     /// The running container or project that a new workload adopts as its first replica.
     pub original: Option<Original>,
     /// Warnings to show after the change is applied.
@@ -107,6 +111,8 @@ impl Draft {
             name: name.clone(),
             spec,
             definition_base64: None,
+            definition: None,
+            port_question: None,
             original: None,
             warnings: Vec::new(),
             findings: Vec::new(),

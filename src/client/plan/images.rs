@@ -148,13 +148,6 @@ impl Draft {
                 self.warnings.extend(push(image, &host, &hosts.usable, send)?);
             }
         }
-        if let (Some(reference), Some(before)) = (flags.image(), before)
-            && self.spec.kind() == Some(ContainerKind::Compose)
-            && held.len() == images.len()
-            && before.images == pinned
-        {
-            self.warnings.extend(stale_tag(client, &host, reference, &known[reference])?);
-        }
         let containers = self.spec.containers.get_or_insert_default();
         containers.images = pinned;
         containers.pinned_on = Some(host.id);
@@ -178,7 +171,43 @@ impl Draft {
         for is_pulled in policies {
             self.warnings.extend(follow_pull_policy(client, host, &image.reference, *is_pulled)?);
         }
-        pin_on(client, host, image)
+        let pinned = pin_on(client, host, image)?;
+        if policies.is_empty() { self.follow_registry(client, host, pinned) } else { Ok(pinned) }
+    }
+
+    /// Looks an image up in its registry if the host only had an earlier pull of its tag.
+    fn follow_registry(
+        &mut self,
+        client: &Client,
+        host: &EngineHost,
+        local: PinnedImage,
+    ) -> Result<PinnedImage, Failure> {
+        let node = &host.node;
+        let reference = &local.reference;
+        let Some(upstream) = local.upstream.as_ref().filter(|_| !reference.contains('@')) else { return Ok(local) };
+        // A host removes the tag of an image that it has just pulled for a pin.
+        if jobs::run::<Option<String>>(client, node, Task::FindImage { reference: reference.clone() })?.is_none() {
+            return Ok(local);
+        }
+        let task = Task::Storage(StorageTask::PinFromRegistry { reference: reference.clone() });
+        let cause = match jobs::run::<Option<PinnedImage>>(client, node, task) {
+            Ok(Some(current)) => return Ok(with_requested_name(current, reference)),
+            Ok(None) => "its registry does not have that image",
+            Err(failure) if jobs::is_too_old(&failure) => "a node is too old to check its registry",
+            Err(failure) if failure.code == "IMAGE_NOT_PINNED" => {
+                let hint = format!(
+                    "Try again when {node} can use the registry. To deploy the image that {node} already has, name it \
+                     {upstream}, or set pull_policy: never in the Compose file"
+                );
+                return Err(Failure::failed("IMAGE_NOT_CHECKED", failure.message).hint(printable(&hint)));
+            }
+            Err(failure) => return Err(failure),
+        };
+        self.warnings.push(format!(
+            "{reference} is the image that {node} has under that name, because {cause}. To deploy the registry's \
+             image, first run this on {node}: docker pull {reference}"
+        ));
+        Ok(local)
     }
 
     /// Falls back to the workload's current image if it was pushed. No host or registry has a pushed image under its
@@ -216,6 +245,7 @@ impl Draft {
         before: Option<&ContainerSpec>,
     ) -> Result<(), Failure> {
         self.definition_base64 = Some(BASE64.encode(&definition.0));
+        self.definition = Some(definition.clone());
         match before {
             Some(before) => self.keep_definition(client, before),
             None => Ok(()),
@@ -253,6 +283,7 @@ impl Draft {
             return Err(refusal(&description.obstacles));
         };
         self.definition_base64 = Some(BASE64.encode(bytes));
+        self.definition = Some(definition.clone());
         self.described = Some(description.clone());
         if let Some(seconds) = description.stop_timeout_seconds
             && !flags.has("stop-timeout")
@@ -402,26 +433,6 @@ fn follow_pull_policy(
         let message = format!("image {reference} is not on {node}, and the project does not allow pulling it");
         Failure::failed("IMAGE_NOT_PINNED", printable(&message)).hint("Build or load it on one of the workload's hosts")
     })
-}
-
-/// Warns if an image did not change because the host has a tag for it, so that its registry was not asked.
-fn stale_tag(
-    client: &Client,
-    host: &EngineHost,
-    reference: &str,
-    image: &PinnedImage,
-) -> Result<Option<String>, Failure> {
-    if image.upstream.is_none() || reference.contains('@') {
-        return Ok(None);
-    }
-    let node = &host.node;
-    let found: Option<String> = jobs::run(client, node, Task::FindImage { reference: reference.to_owned() })?;
-    Ok(found.map(|_| {
-        format!(
-            "{reference} is unchanged: {node} has an image with that name, so its registry was not checked. To deploy \
-             the registry's image, first run this on {node}: docker pull {reference}"
-        )
-    }))
 }
 
 fn pin_on(client: &Client, host: &EngineHost, image: &UsedImage) -> Result<PinnedImage, Failure> {

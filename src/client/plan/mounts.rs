@@ -14,7 +14,7 @@ use postroad_api::{
 };
 use postroad_cluster::{
     id::Name,
-    printable::{printable, some},
+    printable::printable,
     refusal::code,
     workload::container::mount::{Mount, MountKind, MountOrigin},
 };
@@ -54,7 +54,7 @@ pub struct Settled {
     pub new: Vec<NewSource>,
     /// The local paths of unchanged relative bind mounts, each with its source on the node.
     pub kept: BTreeSet<(String, String)>,
-    /// The changes that disconnect a service from its data, and therefore need confirmation.
+    /// The changes that take data away from a service, and therefore need confirmation. See [`super::losses`].
     pub changed: Vec<String>,
     pub warnings: Vec<String>,
     /// The addresses that must be free on the node. The flag is true for UDP.
@@ -159,7 +159,6 @@ pub fn settle(mounted: &Mounted, known: Known<'_>) -> Result<Settled, Failure> {
         settled.mounts.push(mount);
     }
     settled.new.stable_sort_by(|one, other| one.wanted.mount.source.cmp(&other.wanted.mount.source));
-    compare(&mut settled, known.before);
     Ok(settled)
 }
 
@@ -205,17 +204,21 @@ fn is_socket(path: &str) -> bool {
     path.starts_with('/') && Path::new(path).extension().is_some_and(|extension| extension == "sock")
 }
 
-/// Determines a mount's kind. A requested mount has the kind `config` if the definition contains its files.
-fn kind(mount: &Mount, declared: Option<MountKind>) -> Result<MountKind, Failure> {
-    let is_stored = mount.kind == MountKind::Config;
-    let is_system = mount.origin == MountOrigin::Bind
+/// Whether a mount's source belongs to the host's system, or is a socket.
+pub(super) fn is_system(mount: &Mount) -> bool {
+    mount.origin == MountOrigin::Bind
         && !mount.is_relative()
         && (is_socket(&mount.source)
             || SYSTEM.split(' ').any(|path| path == mount.source)
-            || SYSTEM_TREES.split(' ').any(|top| Path::new(&mount.source).starts_with(top)));
+            || SYSTEM_TREES.split(' ').any(|top| Path::new(&mount.source).starts_with(top)))
+}
+
+/// Determines a mount's kind. A requested mount has the kind `config` if the definition contains its files.
+fn kind(mount: &Mount, declared: Option<MountKind>) -> Result<MountKind, Failure> {
+    let is_stored = mount.kind == MountKind::Config;
     let (message, hint) = match declared {
         None if is_stored => return Ok(MountKind::Config),
-        None => return Ok(if is_system { MountKind::Host } else { MountKind::Data }),
+        None => return Ok(if is_system(mount) { MountKind::Host } else { MountKind::Data }),
         Some(kind) if is_stored == (kind == MountKind::Config) => return Ok(kind),
         Some(_) if mount.origin != MountOrigin::Bind => {
             ("is a volume, and only a bind mount can be config", "Declare it as data, scratch or host")
@@ -297,35 +300,6 @@ fn check(mount: &Mount, mounted: &Mounted) -> Result<(), Failure> {
         return Ok(());
     };
     Err(Failure::refused(code::AVAILABILITY_HAS_MOUNTS.as_str(), printable(&message)).hint(printable(&hint)))
-}
-
-/// Records what happens to the workload's existing data.
-fn compare(settled: &mut Settled, before: &[Mount]) {
-    let mut unused = BTreeSet::new();
-    for earlier in before.iter().filter(|mount| mount.kind == MountKind::Data) {
-        let is_same = |mount: &Mount| mount.is_lasting() && mount.storage() == earlier.storage();
-        let in_place = |mount: &&Mount| mount.service == earlier.service && mount.target == earlier.target;
-        let is_declared = |mount: &Mount| !mount.is_lasting() && mount.identity() == earlier.identity();
-        // Renaming a service puts its anonymous volume at the same risk as replacing the volume.
-        let is_successor = |mount: &&Mount| {
-            mount.target == earlier.target
-                && before.iter().all(|other| other.service != mount.service)
-                && !settled.mounts.iter().any(is_same)
-        };
-        let now = settled.mounts.iter().find(in_place).or_else(|| settled.mounts.iter().find(is_successor));
-        match now.filter(|now| !(is_same(now) && now.subpath == earlier.subpath || is_declared(now))) {
-            Some(now) => {
-                let new = if now.is_lasting() { now.storage() } else { now.kind.as_str().to_owned() };
-                let part = if is_same(now) { "another directory of " } else { "" };
-                settled.changed.push(format!("{} will use {part}{new} instead of {}", now.place(), earlier.storage()));
-            }
-            None if !settled.mounts.iter().any(is_same) => _ = unused.insert(earlier.storage()),
-            None => {}
-        }
-    }
-    if !unused.is_empty() {
-        settled.warnings.push(format!("the workload no longer mounts {}; that data remains on its node", some(unused)));
-    }
 }
 
 #[cfg(test)]

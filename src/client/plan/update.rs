@@ -19,6 +19,7 @@ use postroad_cluster::{
     workload::{WorkloadKind, container::ContainerSpec},
 };
 use postroad_core::collect::Collect;
+use serde::Serialize;
 
 use super::{draft::Draft, effects, gaps, jobs};
 use crate::{Client, options::workload::containers::pinned};
@@ -43,6 +44,8 @@ pub struct Update {
     /// One warning per `config` mount that loses files.
     #[doc(hidden)]
     pub removed_files: Vec<String>,
+    /// One line per change that takes data away from a service.
+    pub losses: Vec<String>,
 }
 
 /// Compares a definition with the stored definition of the workload.
@@ -109,7 +112,8 @@ impl Update {
         let differences: Vec<Difference> = differences.into_iter().collect();
         let warning = missing_files_warning(&origin.files, files, &differences);
         let removed_files = draft.config_files.removed.clone();
-        Ok(Self { warning, differences, kept: kept_images(draft), image_changes, removed_files, ..Self::default() })
+        let kept = kept_images(draft).into_iter().map(|kept| kept.message).collect();
+        Ok(Self { warning, differences, kept, image_changes, removed_files, ..Self::default() })
     }
 
     /// The services that only the new revision has.
@@ -121,10 +125,11 @@ impl Update {
         added.map(|difference| difference.service.as_str()).collect()
     }
 
-    /// Adds what restarts or moves when `before` is updated to the draft, and which services have downtime. The draft's
-    /// mounts must be resolved.
+    /// Adds what restarts or moves when `before` is updated to the draft, and which services have downtime or lose data.
+    /// The draft's mounts must be resolved.
     #[doc(hidden)]
     pub fn add_gaps(&mut self, client: &Client, draft: &Draft, before: &Workload) -> Result<(), Failure> {
+        self.losses.clone_from(&draft.mounts.changed);
         let Some(status) = before.status.as_ref().filter(|status| status.is_wanted()) else { return Ok(()) };
         let mut draft = draft.clone();
         draft.inherit(before);
@@ -149,7 +154,7 @@ impl Update {
     /// Whether there is anything to list besides the images that are kept.
     #[doc(hidden)]
     pub const fn has_changes(&self) -> bool {
-        !self.differences.is_empty() || !self.gaps.is_empty() || !self.effects.is_empty()
+        !self.differences.is_empty() || !self.gaps.is_empty() || !self.effects.is_empty() || !self.losses.is_empty()
     }
 
     /// The services whose containers must be replaced because of a difference.
@@ -175,7 +180,8 @@ impl Update {
         let kept = self.kept.iter().map(|kept| format!("\n  = {kept}"));
         let effects = self.effects.iter().map(|effect| format!("\n  ~ {}", printable(effect)));
         let gaps = self.gaps.iter().map(|gap| format!("\n  {}", printable(gap)));
-        let warning = self.warning.iter().chain(&self.removed_files).map(|warning| format!("\n  ! {warning}"));
+        let warnings = self.losses.iter().chain(&self.warning).chain(&self.removed_files);
+        let warning = warnings.map(|warning| format!("\n  ! {warning}"));
         self.differences.iter().map(line).chain(kept).chain(effects).chain(gaps).chain(warning).collect()
     }
 }
@@ -186,19 +192,29 @@ fn replaces_containers(Difference { key, .. }: &Difference) -> bool {
     !key.starts_with("depends_on") && !keeps_containers.contains(&key.as_str())
 }
 
-/// Describes the images that a draft keeps, and how to update them. A reference with a digest cannot move.
-fn kept_images(draft: &Draft) -> Vec<String> {
+/// An image that a service keeps, although its tag may have moved.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+pub struct KeptImage {
+    pub service: String,
+    pub reference: String,
+    /// The line of the plan, which includes the command that updates the image.
+    pub message: String,
+}
+
+/// Lists the images that a draft keeps. A reference with a digest cannot move.
+pub fn kept_images(draft: &Draft) -> Vec<KeptImage> {
     let images = draft.spec.containers.iter().flat_map(|containers| &containers.images);
-    let mut lines = Vec::new();
+    let mut kept = Vec::new();
     for (service, image) in images.filter(|(service, _)| draft.kept_images.contains(*service)) {
         let reference = &image.reference;
         if reference.contains('@') {
             continue;
         }
         let how = format!("To update it: postroad workload set {} --image {reference}", draft.name);
-        lines.push(printable(&format!("{service} keeps its current image of {reference}. {how}")).into_owned());
+        let message = printable(&format!("{service} keeps its current image of {reference}. {how}")).into_owned();
+        kept.push(KeptImage { service: service.clone(), reference: reference.clone(), message });
     }
-    lines
+    kept
 }
 
 fn describe_difference(Difference { service, key, .. }: &Difference) -> String {

@@ -408,6 +408,6 @@ fn an_upload_to_a_frozen_server_is_aborted_and_copies_continue() {
 fn a_restore_to_a_directory_writes_the_data_that_the_workload_no_longer_has() {
     let Some(site) = Site::start("restic") else { return };
     site.run("mkdir /srv/renamed");
-    site.hosts().cli(0, "workload set app --no-data-in /srv/data --data-in /srv/renamed --detach").done();
+    site.hosts().cli(0, "workload set app --no-data-in /srv/data --data-in /srv/renamed --detach --yes").done();
     site.assert_healthy_and_restorable();
 }

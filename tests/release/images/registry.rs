@@ -95,6 +95,43 @@ fn a_projects_pull_policy_is_followed_at_each_update() {
 }
 
 #[test]
+fn image_that_a_host_once_pulled_is_looked_up_in_its_registry() {
+    let setup = Setup { arguments: vec!["--insecure-registry".to_owned(), REGISTRY.to_owned()], ..Setup::default() };
+    let tools = programs::find(&["docker-registry"]).and_then(|_| compose_tool());
+    let Some(mut env) = tools.and_then(|_| EngineEnv::with(&[setup])) else { return };
+    env.start_fleet();
+    let builder = Host::new(&env, 0);
+    let engine = builder.engine;
+    let name = format!("{REGISTRY}/shop:latest");
+    let registry = Registry::start(&env);
+    log_in(&builder);
+    push(&builder, &Image::web(&name, "old"));
+    fs::write(engine.path("compose.yaml"), format!("name: shop\nservices: {{web: {{image: '{name}'}}}}")).unwrap();
+    engine.run(&format!("docker pull --quiet {name}; docker-compose up --detach --pull never"));
+    env.hosts.cli(0, "workload adopt shop --on ams-1 --prove-after 0 --yes").done();
+    let local_id = || engine.run(&format!("docker image inspect --format '{{{{.Id}}}}' {name}"));
+    let pulled = local_id();
+    let deploy = || env.hosts.cli(0, &format!("workload set shop --image {name}"));
+    let page = || engine.run("docker exec shop-web-1 cat /www/index.html");
+
+    for version in ["new", "newest"] {
+        // This host also plays the builder, so its tag is put back after the push.
+        engine.load(&Image::web(&name, version));
+        engine.run(&format!("docker push --quiet {name}; docker rmi {name}; docker tag {pulled} {name}"));
+        deploy().done();
+        assert_eq!((page().as_str(), local_id()), (version, pulled.clone()));
+    }
+
+    drop(registry);
+    let error = deploy().failed(1, "IMAGE_NOT_CHECKED");
+    assert!(error.contains(&format!("{REGISTRY}/shop@sha256:")), "{error}");
+    // An image that was built on the host is not looked up.
+    engine.load(&Image::web(&name, "local"));
+    deploy().done();
+    assert_eq!(page(), "local");
+}
+
+#[test]
 fn a_service_with_data_keeps_its_image_when_its_tag_moves() {
     let setup = Setup { arguments: vec!["--insecure-registry".to_owned(), REGISTRY.to_owned()], ..Setup::default() };
     let tools = programs::find(&["docker-registry"]).and_then(|_| compose_tool());

@@ -121,7 +121,7 @@ fn the_error_for_env_file_names_the_flag_that_works() {
 #[test]
 fn a_project_on_the_hosts_network_can_be_updated_and_can_leave_that_network() {
     let Some(env) = new_env() else { return };
-    let server = "ports: ['8090:8090'], stop_grace_period: 1s, command: [httpd, -f, -p, '8090', -h, /www]";
+    let server = "ports: ['0.0.0.0:8090:8090'], stop_grace_period: 1s, command: [httpd, -f, -p, '8090', -h, /www]";
     for (verb, keys) in [
         ("add", "network_mode: host"),
         ("set", "network_mode: host, environment: [STEP=2]"),
@@ -137,11 +137,10 @@ fn a_project_on_the_hosts_network_can_be_updated_and_can_leave_that_network() {
 fn mail_server_loses_only_ingress_port_and_that_warning_comes_first() {
     let Some(env) = new_env() else { return };
     let files = project(&env, "ports: ['25:25', '993:993', '80:80'], volumes: ['./mail:/mail:z', './keys:/keys:Z']");
-    let added = workload(&env, &format!("add shop {files} {SERVED} --url http://mail.test"));
+    let public = "--publish web:25=public --publish web:993=public";
+    let added = workload(&env, &format!("add shop {files} {SERVED} --url http://mail.test {public}"));
     assert!(added.json["warnings"][0].as_str().unwrap().contains("does not publish port 80"), "{}", added.text);
-    for warning in ["does publish port 25 of web, port 993 of web.", "FORWARDED_ALLOW_IPS=*"] {
-        assert!(added.json["warnings"].to_string().contains(warning), "{}", added.text);
-    }
+    assert!(added.json["warnings"].to_string().contains("FORWARDED_ALLOW_IPS=*"), "{}", added.text);
     assert!(!added.text.contains("SELinux"), "{}", added.text);
     added.done();
     let binds = env.engine(0).inspect("shop-web-1")["HostConfig"]["Binds"].to_string();
@@ -153,6 +152,22 @@ fn mail_server_loses_only_ingress_port_and_that_warning_comes_first() {
         1,
         "the workload's own ports should not count as a conflict"
     );
+}
+
+#[test]
+fn first_add_mentions_neither_an_old_release_nor_a_variable_that_the_file_sets() {
+    let Some(env) = new_env() else { return };
+    let proxy = "web: { image: 'web:1', ports: ['80:80', '127.0.0.1:8080:80'] }";
+    let server = "app: { image: 'web:1', environment: ['FORWARDED_ALLOW_IPS=*'] }";
+    let file = write(&env, "compose.yaml", &format!("services: {{ {proxy}, {server} }}"));
+    let added = workload(&env, &format!("add shop --compose {file} --on ams-1 {SERVED} --url http://shop.test"));
+    assert!(added.exit == 0 && !added.text.contains("Release") && !added.text.contains("FORWARDED"), "{}", added.text);
+
+    // The stored definition counts too.
+    let file = write(&env, "compose.yaml", &format!("services: {{ {server} }}"));
+    workload(&env, &format!("add blog --compose {file} --on ams-1 --port 80 --prove-after 0")).done();
+    let changed = workload(&env, "set blog --url http://blog.test");
+    assert!(changed.exit == 0 && !changed.text.contains("FORWARDED"), "{}", changed.text);
 }
 
 #[test]
@@ -172,7 +187,7 @@ fn port_used_by_node_or_another_program_is_rejected_up_front() {
     let address = env.hosts.address(0);
     let relay = address.rsplit(':').next().unwrap();
     for (port, holder) in [(relay, "another program"), ("8080", "the container stranger")] {
-        let files = project(&env, &format!("ports: ['{port}:80']"));
+        let files = project(&env, &format!("ports: ['0.0.0.0:{port}:80']"));
         let checked = workload(&env, &format!("check shop {files} --on ams-1"));
         assert_eq!(checked.exit, 1, "{}", checked.text);
         assert_eq!(checked.json["data"]["found"][0]["code"], "HOST_PORT_BUSY");
@@ -184,7 +199,7 @@ fn port_used_by_node_or_another_program_is_rejected_up_front() {
 
 #[test]
 fn second_new_project_with_same_port_or_volume_is_rejected() {
-    let with_port = "services: { web: { image: 'web:1', ports: ['8080:80'] } }";
+    let with_port = "services: { web: { image: 'web:1', ports: ['0.0.0.0:8080:80'] } }";
     let with_volume = "services: { web: { image: 'web:1', volumes: ['db:/db'] } }\nvolumes: { db: { name: db } }";
     for (compose, code) in [(with_port, "HOST_PORT_BUSY"), (with_volume, "AVAILABILITY_HAS_MOUNTS")] {
         let Some(env) = new_env() else { return };

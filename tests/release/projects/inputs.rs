@@ -72,7 +72,19 @@ fn renamed_database_keeps_its_image() {
     env.load(&Image::web("pg:16", "16.2"));
     let updated = workload(&env, &format!("set shop {} --yes", files("postgres")));
     assert_eq!(env.engine(0).run("docker exec shop-postgres-1 cat /www/index.html"), "16.1", "{}", updated.text);
-    assert_succeeds_with(&updated, "postgres keeps its current image of pg:16");
+    let kept = "postgres keeps its current image of pg:16";
+    assert_succeeds_with(&updated, kept);
+
+    // A deploy that changes nothing else still lists it.
+    let file =
+        "[workload]\nname = 'shop'\ncompose = 'compose.yaml'\nservice = 'web'\nport = 80\nprove_after_seconds = 0";
+    let set = format!("set shop {}", files("postgres"));
+    for line in [format!("{set} --dry-run"), set, format!("apply {}", write(&env, "shop.toml", file))] {
+        let output = workload(&env, &line);
+        assert!(output.json["warnings"].to_string().contains(kept), "{line}: {}", output.text);
+        assert!(line.ends_with("--dry-run") || output.text.contains(&format!("\n  = {kept}")), "{}", output.text);
+        assert_eq!(output.done()["kept_images"][0]["service"], "postgres", "{line}");
+    }
 }
 
 #[test]

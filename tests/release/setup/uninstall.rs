@@ -19,7 +19,7 @@ services:
 END
 echo hush | postroad secret set token
 postroad workload add shop --compose compose.yaml --service web --port 80 --build --on ams-1 --on fra-1 \
-    --secret-file token --yes"#;
+    --secret-file token --publish web:8080=public --yes"#;
 
 /// A server's root is an overlay, which the copier does not support. Docker's directory is on a real disk.
 const DATA_DISK: &str = "mkdir -m 700 /var/lib/docker/postroad /var/lib/postroad

@@ -7,6 +7,9 @@ use serde::{Deserialize, Serialize};
 
 use super::overlap::ServiceTraits;
 
+/// The variable that makes gunicorn and uvicorn trust a proxy's headers.
+pub const FORWARDED_VARIABLE: &str = "FORWARDED_ALLOW_IPS";
+
 /// The source of a project's definition. It is stored with the definition and does not affect any container.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
@@ -74,6 +77,13 @@ pub struct Comparison {
     #[doc(hidden)]
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub mounted_files: BTreeMap<String, BTreeSet<String>>,
+    /// The submitted ports without an address that the workload's definition has on all addresses. `None` if no project
+    /// with such ports was submitted, or if the node runs release 0.5.0.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub public_ports: Option<BTreeSet<String>>,
+    /// Whether a service of the workload's definition sets [`FORWARDED_VARIABLE`].
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub trusts_proxy: bool,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]

@@ -59,6 +59,9 @@ pub enum SourceState {
 pub enum StorageTask {
     /// Updates a name to refer to the registry's current image.
     Pull { reference: String },
+    /// Pins the registry's current image for a name that the host has. The result is null if the host's image did not
+    /// come from that registry.
+    PinFromRegistry { reference: String },
     /// The result contains the `VOLUME` paths of each service whose image is on the host.
     ImageVolumes { images: BTreeMap<String, PinnedImage> },
     /// The result is the directory in which the host keeps a workload's relative bind mounts.

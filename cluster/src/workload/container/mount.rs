@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 use super::{ContainerSpec, PinnedImage, is_engine_name};
 use crate::{
     id::Name,
-    printable::{cleaned, printable},
+    printable::printable,
     refusal::{Code, Refusal, code},
     workload::limits::SETTING_PATH_BYTES_MAX,
 };
@@ -202,8 +202,8 @@ impl ContainerSpec {
             (code::AVAILABILITY_SHARED_PID_NAMESPACE, reason, "remove the pid setting".to_owned())
         } else {
             let mount = data?;
-            let word = cleaned(mount.word(), SETTING_PATH_BYTES_MAX);
-            let remedy = format!("mark the mounts that hold no data, with --mount {word}=scratch, config or host");
+            // The example names no actual mount, because any of them may hold a database.
+            let remedy = "mark the mounts that hold no data, with --mount NAME=scratch, config or host".to_owned();
             (code::AVAILABILITY_HAS_MOUNTS, format!("keeps the data of {} on its node", mount.place()), remedy)
         };
         Some(Anchor { code, reason, remedy })

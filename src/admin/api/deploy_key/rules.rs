@@ -36,7 +36,9 @@ pub(super) fn serves_deploy(task: &Task, name: &Name, containers: &ContainerSpec
     match task {
         Task::FindImage { reference }
         | Task::Pin { reference, id: None }
-        | Task::Storage(StorageTask::Pull { reference }) => is_version_of_own(reference, containers),
+        | Task::Storage(StorageTask::Pull { reference } | StorageTask::PinFromRegistry { reference }) => {
+            is_version_of_own(reference, containers)
+        }
         Task::Storage(StorageTask::ImageVolumes { images }) => {
             images.values().all(|image| is_version_of_own(&image.reference, containers))
         }

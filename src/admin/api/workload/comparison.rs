@@ -9,8 +9,9 @@ use std::{
 use data_encoding::BASE64;
 use flate2::read::DeflateDecoder;
 use postroad_api::types::{
-    comparison::{Comparison, Difference, KeyChange, Origin},
+    comparison::{Comparison, Difference, FORWARDED_VARIABLE, KeyChange, Origin},
     overlap::read_traits,
+    ports,
 };
 use postroad_core::collect::Collect;
 use serde_json::{Map, Value};
@@ -26,7 +27,10 @@ pub(super) fn compare(stored: &[u8], wanted: &[u8]) -> Comparison {
     comparison.origin.container_names = None;
     comparison.origin.hashes.clear();
     comparison.services = old.get("services").map(read_traits);
+    let mut services = old.get("services").and_then(Value::as_object).into_iter().flat_map(Map::values);
+    comparison.trusts_proxy = services.any(|service| !service["environment"][FORWARDED_VARIABLE].is_null());
     if let Some(mut new) = project(wanted) {
+        comparison.public_ports = public_ports(&old, &new);
         comparison.services = new.get("services").map(read_traits);
         let archives = [&old, &new].map(|project| project.get("mounted_files").and_then(Value::as_object));
         if archives[0] != archives[1] {
@@ -59,6 +63,14 @@ pub(super) fn deployed_files(definition: &[u8]) -> BTreeMap<String, String> {
     let services = project.get("services").and_then(Value::as_object).into_iter().flat_map(Map::values);
     let labels = services.filter_map(|service| service["labels"]["postroad.files"].as_str());
     labels.flat_map(|label| serde_json::from_str::<BTreeMap<_, _>>(label).unwrap_or_default()).collect()
+}
+
+/// Names the ports without an address in `new` that `old` has on all addresses.
+fn public_ports(old: &Map<String, Value>, new: &Map<String, Value>) -> Option<BTreeSet<String>> {
+    let submitted = ports::without_address(new.get("services")?);
+    let open = ports::on_all_addresses(old.get("services")?);
+    let public = submitted.iter().filter(|port| open.iter().any(|range| range.contains(port)));
+    (!submitted.is_empty()).then(|| public.map(ToString::to_string).collect_set())
 }
 
 /// Lists the files in the archive of a `config` mount, relative to the mount. A mount of a single file has none.

@@ -1,17 +1,17 @@
 //! Warns that a server in a container may ignore `X-Forwarded-Proto`, because requests do not come from 127.0.0.1.
 
-use data_encoding::BASE64;
 use postroad_api::{
     Failure, endpoint,
-    types::{Definition, Workload, WorkloadSpec},
+    types::{Workload, WorkloadSpec, comparison::FORWARDED_VARIABLE},
 };
-use postroad_client::{Client, plan::draft::Draft};
+use postroad_client::{
+    Client,
+    plan::{draft::Draft, update},
+};
 use postroad_cluster::workload::ingress::Ingress;
 use postroad_core::level::Level;
-use postroad_services::workload::docker::definition::outline;
+use postroad_services::workload::docker::definition::{outline, sets_variable};
 use serde_json::Value;
-
-const VARIABLE: &str = "FORWARDED_ALLOW_IPS";
 
 pub(in crate::cli::workload) const EFFECT: &str = "servers such as gunicorn and uvicorn ignore X-Forwarded-Proto and \
     see http, because requests do not come from 127.0.0.1";
@@ -23,10 +23,11 @@ pub(in crate::cli::workload) fn has_urls(spec: &WorkloadSpec) -> bool {
     spec.from.values().any(|addresses| Ingress::is_http(addresses))
 }
 
-/// Whether the main service has the variable that gunicorn and uvicorn read. `outline` describes its project, if any.
-pub(in crate::cli::workload) fn is_configured(spec: &WorkloadSpec, outline: &Value) -> bool {
-    let service = spec.containers.as_ref().map_or("", |containers| containers.service.as_str());
-    spec.program.environment.contains_key(VARIABLE) || !outline["services"][service]["environment"][VARIABLE].is_null()
+/// Whether the flags or the definition set the variable. Any service counts, because the main service may be a proxy in
+/// front of the server.
+pub(in crate::cli::workload) fn is_configured(draft: &Draft) -> bool {
+    draft.spec.program.environment.contains_key(FORWARDED_VARIABLE)
+        || draft.definition.as_ref().is_some_and(|definition| sets_variable(definition, FORWARDED_VARIABLE))
 }
 
 /// Adds the warning to a draft that gives containers their first URL.
@@ -44,7 +45,11 @@ pub(in crate::cli::workload) fn warn(
         Some(before) => before.status.as_ref().is_some_and(|status| status.loopback == Some(false)),
         None => avoids_loopback_by_default(client)?,
     };
-    if avoids_loopback && !is_configured(spec, &project_outline(draft)) {
+    if !avoids_loopback || is_configured(draft) {
+        return Ok(());
+    }
+    let keeps_definition = before.is_some() && draft.definition.is_none();
+    if !keeps_definition || !update::compare(client, &draft.name, String::new())?.trusts_proxy {
         draft.warnings.push(format!("{EFFECT}. {REMEDY}"));
     }
     Ok(())
@@ -57,6 +62,5 @@ pub(in crate::cli::workload) fn avoids_loopback_by_default(client: &Client) -> R
 
 /// The name and services of a draft's new definition, or null if it has none.
 pub(in crate::cli::workload) fn project_outline(draft: &Draft) -> Value {
-    let encoded = draft.definition_base64.as_deref().unwrap_or_default();
-    outline(&Definition(BASE64.decode(encoded.as_bytes()).unwrap_or_default()))
+    draft.definition.as_ref().map_or_default(outline)
 }

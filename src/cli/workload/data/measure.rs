@@ -36,6 +36,11 @@ impl Subject<'_> {
     /// Adds a line for each mount and directory. A problem with copying counts as an obstacle only if copies are
     /// wanted.
     pub(in crate::cli::workload) fn check(&self, client: &Client, report: &mut Report) {
+        self.check_change(client, &[], report);
+    }
+
+    /// Like [`Self::check`], for a change that creates the `new` roots if they do not exist.
+    pub(in crate::cli::workload) fn check_change(&self, client: &Client, new: &[DataRoot], report: &mut Report) {
         let name = self.name;
         let spec = self.spec;
         let owner = self.owner;
@@ -53,6 +58,10 @@ impl Subject<'_> {
             let found =
                 known.and_then(|known| known.roots.get(roots.iter().position(|other| Some(other) == root.as_ref())?));
             let promise = match found {
+                Some(found) if !found.is_there && root.as_ref().is_some_and(|root| new.contains(root)) => {
+                    report.to_create.extend(root);
+                    format!("{line}: will be created on {owner}")
+                }
                 Some(found) if found.refusal.is_some() || known.is_some_and(|known| known.refusal.is_some()) => line,
                 Some(found) if found.is_there => {
                     format!("{line}: {} in {}", bytes(found.bytes), plural(found.files, "file"))
@@ -136,11 +145,11 @@ fn loses_quorum(client: &Client, node: &str) -> bool {
     survival::takes_control_majority(control, &overview.relays, node)
 }
 
-/// Adds what is known about a workload's data to the report.
-pub(in crate::cli::workload) fn check(client: &Client, workload: &Workload, report: &mut Report) {
+/// Adds what is known about a workload's data to the report. `new` are the roots that a previewed change would create.
+pub(in crate::cli::workload) fn check(client: &Client, workload: &Workload, new: &[DataRoot], report: &mut Report) {
     let name = &workload.name;
     let owner = data::owner(workload).map_or("", String::as_str);
-    Subject { name, spec: &workload.spec, owner, original: Vec::new() }.check(client, report);
+    Subject { name, spec: &workload.spec, owner, original: Vec::new() }.check_change(client, new, report);
     let Some(data) = data::status(workload) else { return };
     if !data::has_standby(&workload.spec) {
         return;

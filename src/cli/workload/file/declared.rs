@@ -23,7 +23,10 @@ use postroad_client::{
         update::{self, Update},
     },
 };
-use postroad_cluster::{id::Name, workload::container::ContainerSpec};
+use postroad_cluster::{
+    id::Name,
+    workload::container::{ContainerSpec, mount::MountKind},
+};
 use postroad_services::workload::docker::definition::service_with_port;
 
 use super::super::{
@@ -180,6 +183,8 @@ fn draft_with_pinned_images(
         uses_host_network: if origin.is_some() { new.uses_host_network } else { old.uses_host_network },
         ..new
     });
+    let data = old.mounts.iter().filter(|mount| mount.kind == MountKind::Data && origin.is_some());
+    draft.kept_images.extend(data.map(|mount| mount.service.clone()));
     let mut rest = source.clone();
     rest.values.retain(|flag_value| !["image", "compose", "host"].contains(&flag_value.flag));
     images::resolve(context, &mut draft, &rest.given().into(), Some(before), true)?;

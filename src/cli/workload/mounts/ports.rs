@@ -1,24 +1,26 @@
 //! Detects project ports that the node cannot publish. The engine would only report them when a container starts.
 
+pub(in crate::cli::workload) mod access;
+
 use std::{collections::BTreeSet, net::SocketAddr};
 
 use postroad_api::{
     Failure,
-    types::{Definition, Obstacle, Task, storage::StorageTask},
+    types::{Definition, Obstacle, Task, Workload, storage::StorageTask},
 };
 use postroad_client::{
     Client,
-    plan::{hosts, images::refusal, jobs, mounts::Settled},
+    plan::{data, hosts, images::refusal, jobs, mounts::Settled, ports},
 };
 use postroad_cluster::{
     id::Name,
-    printable::{printable, some},
+    printable::some,
     workload::container::{ContainerSpec, mount::HostUse},
 };
-use postroad_services::workload::docker::definition::{outline, without_ports};
+use postroad_services::workload::docker::definition::without_ports;
 
 /// Returns the addresses that a node's ingress listens on.
-pub(in crate::cli::workload) fn ingress_listeners(client: &Client, node: &str) -> Result<Vec<SocketAddr>, Failure> {
+fn ingress_listeners(client: &Client, node: &str) -> Result<Vec<SocketAddr>, Failure> {
     let host = hosts::with_ingresses(client)?.hosts.into_iter().find(|host| host.node == node);
     Ok(host.and_then(|host| host.ingress).unwrap_or_default().listeners)
 }
@@ -44,35 +46,21 @@ pub(super) fn leave_out_ingress(
         )));
     }
     *definition = without;
-    let warning = format!("the project does not publish {numbers}, which the ingress on {node} uses");
-    let others = if before.is_none() { list_published(definition) } else { Vec::new() };
-    if others.is_empty() {
-        return Ok(Some(format!("{warning}. Requests reach the workload through --url")));
-    }
     Ok(Some(format!(
-        "{warning}, but it does publish {}. Release 0.3.0 published no ports in this case. To keep a port private, \
-         remove it from the Compose file or bind it to 127.0.0.1",
-        printable(&others.join(", "))
+        "the project does not publish {numbers}, which the ingress on {node} uses. Requests reach the workload through \
+         --url"
     )))
 }
 
-/// Describes each port that a project publishes, including those whose number the engine chooses.
-fn list_published(definition: &Definition) -> Vec<String> {
-    let outline = outline(definition);
-    let services = outline["services"].as_object().into_iter().flatten();
-    let mut all = Vec::new();
-    for (name, service) in services.filter(|(_, service)| service["network_mode"] != "host") {
-        for port in service["ports"].as_array().into_iter().flatten() {
-            let place = match (port["host_ip"].as_str(), port["published"].as_str()) {
-                (Some(ip), Some(number)) => format!("{ip}:{number}"),
-                (None, Some(number)) => format!("port {number}"),
-                (_, None) => format!("a random port for {}", port["target"]),
-            };
-            all.push(format!("{place} of {name}"));
-        }
-    }
-    all.dedup();
-    all
+/// Changes the ports of a definition from the files in the same ways as those of the workload's stored definition.
+pub(in crate::cli::workload) fn as_stored(
+    client: &Client,
+    definition: &Definition,
+    before: &Workload,
+) -> Result<Definition, Failure> {
+    let bound = access::bind(definition, &ports::answers(&before.spec))?;
+    let Some(node) = data::owner(before) else { return Ok(bound) };
+    Ok(without_ports(&bound, &ingress_listeners(client, node)?).map_or(bound, |(without, _)| without))
 }
 
 fn list_numbers(ports: &BTreeSet<u16>) -> String {

@@ -90,6 +90,8 @@ pub(super) struct Project<'a> {
     pub(super) awaits_relays: bool,
     pub(super) has_level_4: bool,
     pub(super) has_podman: bool,
+    /// Whether the project makes its server trust the ingress's headers.
+    pub(super) trusts_proxy: bool,
     /// The entry in `warnings` about unpublished ports.
     pub(super) port_warning: Option<&'a str>,
     /// The warnings that `add` would print.
@@ -277,7 +279,7 @@ impl Project<'_> {
                 "clients appear to come from 127.0.0.1, which a server may trust",
                 "Upgrade all nodes first",
             );
-        } else if !forwarded::is_configured(self.spec, self.outline) {
+        } else if !self.trusts_proxy {
             all.add(Topic::Requests, "forwarded", forwarded::EFFECT, forwarded::REMEDY);
         }
         let has_address = |name: &str| {
@@ -483,6 +485,7 @@ mod tests {
                 awaits_relays: false,
                 has_level_4: !has("old"),
                 has_podman: has("podman"),
+                trusts_proxy: false,
                 port_warning: warnings.first().map(String::as_str),
                 warnings: &warnings,
                 findings: &[],
@@ -513,6 +516,7 @@ mod tests {
             awaits_relays: false,
             has_level_4: true,
             has_podman: false,
+            trusts_proxy: false,
             port_warning: None,
             warnings: &warnings,
             findings: &findings,

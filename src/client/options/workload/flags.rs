@@ -244,7 +244,7 @@ impl Flags {
     pub fn refuse_restart(&self, name: &Name, spec: &WorkloadSpec) -> Result<(), Failure> {
         let needs_restart =
             |flag: &&str| TABLE.iter().any(|field| field.flag == *flag && field.rules.contains(&Rule::NeedsRestart));
-        let sources = ["image", "compose"].into_iter().filter(|flag| self.has(flag));
+        let sources = ["image", "compose", "publish"].into_iter().filter(|flag| self.has(flag));
         export(spec).iter().map(|argument| argument.flag).chain(sources).find(needs_restart).map_or(Ok(()), |flag| {
             Err(Failure::usage(format!("--{flag} requires a restart, but adopt does not restart {name}"))
                 .hint(format!("Adopt it without --{flag}, then make that change with: postroad workload set {name}")))

@@ -5,12 +5,13 @@
 use postroad_api::types::WorkloadSpec;
 use postroad_cluster::id::Name;
 
-use super::{Entry, addresses, containers, data, health, mounts, policy, process, program, secrets, traffic};
+use super::{Entry, addresses, containers, data, health, mounts, policy, ports, process, program, secrets, traffic};
 use crate::options::{self, Argument, Line, arranged};
 
-const GROUPS: [&[Entry]; 10] = [
+const GROUPS: [&[Entry]; 11] = [
     containers::OPTIONS,
     mounts::OPTIONS,
+    ports::OPTIONS,
     program::OPTIONS,
     addresses::OPTIONS,
     policy::OPTIONS,

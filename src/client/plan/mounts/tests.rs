@@ -86,7 +86,7 @@ fn an_update_from_another_directory_keeps_every_source() {
     let before = adopted(&lines);
     for lines in [&lines[..], &lines[1..]] {
         let after = settled(&files(lines, "elsewhere"), &before, &[]).unwrap();
-        assert_eq!((&after.mounts, after.new.len(), after.changed.len(), after.warnings.len()), (&before, 0, 0, 0));
+        assert_eq!((&after.mounts, after.new.len()), (&before, 0));
         assert_eq!(after.kept, [("/elsewhere/files".to_owned(), "/srv/files".to_owned())].into());
     }
     assert_eq!(settled(&recorded(&before), &before, &[]).unwrap().mounts, before);
@@ -98,29 +98,12 @@ fn an_update_from_another_directory_keeps_every_source() {
 }
 
 #[test]
-fn changing_a_services_data_source_needs_confirmation() {
-    let before = adopted(&["db /db -", "web /files ./files", "job /spool -"]);
-    for (lines, expected) in [
-        (&["web /files ./other"][..], "/files of web will use /node/project/other instead of /srv/files"),
-        (&["web /files /mnt/files"], "/files of web will use /mnt/files instead of /srv/files"),
-        (&["db /db pg"], "/db of db will use the volume shop_pg instead of the volume 0a1b"),
-        (&["app /files ./new"], "/files of app will use /node/project/new instead of /srv/files"),
-        (&["web /files /srv/files"], ""),
-        (&["app /uploads ./files"], ""),
-    ] {
-        assert_eq!(settled(&files(lines, "here"), &before, &[]).unwrap().changed.join("; "), expected);
-    }
-    let dropped = settled(&files(&["job /spool -"], "here"), &before, &[]).unwrap();
-    assert_eq!(dropped.warnings, ["the workload no longer mounts /srv/files; that data remains on its node"]);
-}
-
-#[test]
 fn declared_mount_kind_applies_to_all_services_and_can_be_reverted() {
     let before = adopted(&["db /db -", "web /c cache", "job /other cache", "web /files ./files"]);
     let declared = [("/c", MountKind::Scratch), ("files/", MountKind::Scratch), ("/db", MountKind::Host)];
     let free = settled(&recorded(&before), &before, &declared).unwrap();
     let found: Vec<&str> = free.mounts.iter().map(|mount| mount.kind.as_str()).collect();
-    assert_eq!((found, free.changed.len()), (vec!["host", "scratch", "scratch", "scratch"], 0));
+    assert_eq!(found, ["host", "scratch", "scratch", "scratch"]);
     assert_eq!(settled(&recorded(&free.mounts), &free.mounts, &[]).unwrap().mounts, before);
     for (word, expected) in [("cache", "only a bind mount can be config"), ("./files", "when its files are deployed")] {
         let refusal = settled(&recorded(&before), &before, &[(word, MountKind::Config)]).unwrap_err();

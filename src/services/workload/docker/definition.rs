@@ -32,6 +32,7 @@ use postroad_cluster::workload::{container::mount::HostUse, secret::limits::VALU
 use serde_json::{Value, json};
 
 use self::contents::{Contents, Object, member, object_at};
+pub use self::ports::with_local_ports;
 use super::{
     inspect::{items, text},
     names::FILES,
@@ -83,6 +84,17 @@ pub fn service_with_port(definition: &Definition, port: u16) -> Option<String> {
 pub fn outline(definition: &Definition) -> Value {
     let Ok(Contents::Project(project)) = Contents::decode(definition) else { return Value::Null };
     json!({ "name": project.origin.project, "services": project.services })
+}
+
+/// Returns whether any container of a definition sets this environment variable.
+pub fn sets_variable(definition: &Definition, name: &str) -> bool {
+    match Contents::decode(definition) {
+        Ok(Contents::Container(cloned)) => cloned.environment.get(name).is_some_and(Option::is_some),
+        Ok(Contents::Project(project)) => {
+            project.services.values().any(|service| !member(service, "environment")[name].is_null())
+        }
+        Err(_) => false,
+    }
 }
 
 /// A bridge network of a project.

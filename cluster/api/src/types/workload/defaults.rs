@@ -8,8 +8,15 @@ use serde::{Serialize, Serializer};
 use serde_json::{Value, json};
 
 /// The paths of the fields that were added after their parent was released, relative to `containers` or `data`.
-const ADDED_LATER: [&[&str]; 6] =
-    [&["mounts", "selinux"], &["mounts", "image"], &["mounts"], &["mount_kinds"], &["host_uses"], &["earlier_seconds"]];
+const ADDED_LATER: [&[&str]; 7] = [
+    &["mounts", "selinux"],
+    &["mounts", "image"],
+    &["mounts"],
+    &["mount_kinds"],
+    &["host_uses"],
+    &["port_access"],
+    &["earlier_seconds"],
+];
 
 pub(super) fn omit<T: Serialize, S: Serializer>(part: &T, serializer: S) -> Result<S::Ok, S::Error> {
     let mut value = json!(part);

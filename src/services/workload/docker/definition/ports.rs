@@ -1,19 +1,21 @@
-//! Checks in advance whether a host can publish a workload's ports. The engine only detects a conflict at container
-//! start, after the workload was added or its data has moved.
+//! Binds a project's local ports, and checks in advance whether a host can publish a workload's ports. The engine only
+//! detects a conflict at container start, after the workload was added or its data has moved.
 
 use std::{
+    collections::BTreeMap,
     io::ErrorKind,
     net::{IpAddr, Ipv4Addr, SocketAddr},
     time::Duration,
 };
 
-use postroad_actors::ports::engine::{ContainerPlan, EngineError};
-use postroad_cluster::id::Name;
+use postroad_actors::ports::engine::{ContainerPlan, Definition, EngineError};
+use postroad_api::types::ports::{PortRange, has_address};
+use postroad_cluster::{id::Name, workload::container::port_access::PortAccess};
 use serde_json::Value;
 use socket2::{Domain, Socket, Type};
 
 use super::{
-    contents::{Contents, member, members},
+    contents::{Contents, Project, member, members},
     setup::publishes,
 };
 use crate::workload::docker::{
@@ -68,6 +70,43 @@ pub(super) fn published(contents: &Contents) -> Vec<(SocketAddr, bool)> {
             all.filter_map(|(binding, is_udp)| Some((address(&binding["HostIp"], &binding["HostPort"])?, is_udp)))
                 .collect()
         }
+    }
+}
+
+/// Binds the ports without an address to 127.0.0.1 if they are local. Returns whether there was such a port.
+fn bind_locally(project: &mut Project, is_local: impl Fn(&PortRange) -> bool) -> bool {
+    let mut has_changed = false;
+    for (name, service) in &mut project.services {
+        let Some(Value::Array(ports)) = service.get_mut("ports") else { continue };
+        for port in ports {
+            if !has_address(port)
+                && is_local(&PortRange::of(name, port))
+                && let Some(port) = port.as_object_mut()
+            {
+                port.insert("host_ip".to_owned(), Ipv4Addr::LOCALHOST.to_string().into());
+                has_changed = true;
+            }
+        }
+    }
+    has_changed
+}
+
+/// Binds the ports that the operator declared local. Returns `None` if the result is too large.
+pub fn with_local_ports(definition: &Definition, answers: &BTreeMap<String, PortAccess>) -> Option<Definition> {
+    let Ok(Contents::Project(mut project)) = Contents::decode(definition) else { return Some(definition.clone()) };
+    if bind_locally(&mut project, |port| port.access(answers) == Some(PortAccess::Local)) {
+        Contents::Project(project).encode()
+    } else {
+        Some(definition.clone())
+    }
+}
+
+/// Prepares a project to run under plain Compose, which publishes every port. If the workload does not publish its
+/// ports, only those that the operator declared public are opened.
+pub(crate) fn keep_unpublished_local(project: &mut Project, plan: &ContainerPlan) {
+    let Some(containers) = &plan.program.containers else { return };
+    if !publishes(plan) {
+        bind_locally(project, |port| port.access(&containers.port_access) != Some(PortAccess::Public));
     }
 }
 

@@ -6,7 +6,7 @@ use postroad_actors::ports::engine::{EngineError, EngineErrorKind, EngineInfo};
 use postroad_cluster::{printable::cleaned, workload::container::PinnedImage};
 
 use super::{
-    Images, local_name,
+    Images, is_unknown_to_registry, local_name,
     manifest::Digest,
     records::Content,
     reference::{DOCKER_HUB, OWN_REGISTRY, Reference, is_id},
@@ -41,6 +41,63 @@ impl Images {
         pinning.await.unwrap_or_else(|lost| Err(EngineError::unavailable(format!("pinning was interrupted: {lost}"))))
     }
 
+    /// Pins the registry's current image for a name that this host has. Returns `None` if the local image did not come
+    /// from that registry, or if the registry does not have the tag. The local name keeps its image, because it belongs
+    /// to the operator.
+    pub(crate) async fn pin_from_registry(&self, reference: &str) -> Result<Option<PinnedImage>, EngineError> {
+        let images = self.clone();
+        let reference = reference.to_owned();
+        // Spawn a task for the same reason as `pin`.
+        let pinning = tokio::spawn(async move { images.pin_from_registry_now(&reference).await });
+        pinning.await.unwrap_or_else(|lost| Err(EngineError::unavailable(format!("pinning was interrupted: {lost}"))))
+    }
+
+    async fn pin_from_registry_now(&self, reference: &str) -> Result<Option<PinnedImage>, EngineError> {
+        let name = engine_name(reference)?;
+        let Some(parsed) = Reference::parse(reference) else { return Ok(None) };
+        let info = self.0.store.client.info().await?;
+        let _guard = self.lock_name(&name).await;
+        let Some(local) = self.0.store.find(&name).await? else { return Ok(None) };
+        // The pin also keeps the local image in the engine while the pull takes its name.
+        let local_pin = self.pin_image(reference, UntaggedImage::existing(local.clone()), &info).await?;
+        let Some(upstream) = local_pin.upstream.as_deref().and_then(Reference::parse) else { return Ok(None) };
+        let pulling = async {
+            self.confirm_origin(&upstream, &local, info.is_podman).await?;
+            self.pull(&parsed, info.is_podman).await
+        };
+        let pulled = match pulling.await {
+            Ok(pulled) => pulled,
+            Err(error) if is_unknown_to_registry(&error) => return Ok(None),
+            Err(error) => {
+                let message = format!("could not look up {name} in its registry: {error}");
+                return Err(EngineError::new(error.kind, message));
+            }
+        };
+        if pulled.image.id == local.id {
+            return Ok(Some(local_pin));
+        }
+        let pinned = self.pin_image(reference, pulled, &info).await;
+        self.0.store.tag(&local.id, &name).await?;
+        pinned.map(Some)
+    }
+
+    /// Asks the registry for a local image's digest, unless the digest already proves that the image came from there.
+    /// See [`upstream`].
+    async fn confirm_origin(
+        &self,
+        upstream: &Reference,
+        local: &LocalImage,
+        is_podman: bool,
+    ) -> Result<(), EngineError> {
+        if is_podman {
+            // Podman cannot query a registry, but a pull of an image that it has transfers only the manifest.
+            self.pull(upstream, is_podman).await?;
+        } else if upstream.registry != DOCKER_HUB && upstream.version() == local.id {
+            self.platforms(upstream).await?;
+        }
+        Ok(())
+    }
+
     /// Updates a name to the registry's current image, like `docker pull`.
     pub(crate) async fn refresh(&self, reference: &str) -> Result<(), EngineError> {
         let name = engine_name(reference)?;
@@ -57,12 +114,12 @@ impl Images {
     async fn pin_now(&self, reference: &str, id: Option<&str>) -> Result<PinnedImage, EngineError> {
         let name = engine_name(reference)?;
         let parsed = Reference::parse(reference);
-        let EngineInfo { platform, is_podman, .. } = self.0.store.client.info().await?;
+        let info = self.0.store.client.info().await?;
         let _guard = self.lock_name(&name).await;
         let pullable = parsed.as_ref().filter(|parsed| id.is_none() && parsed.registry != OWN_REGISTRY);
         let untagged = match (self.0.store.find(id.unwrap_or(&name)).await?, pullable) {
             (Some(image), _) => UntaggedImage::existing(image),
-            (None, Some(parsed)) => self.pull(parsed, is_podman).await.map_err(|error| {
+            (None, Some(parsed)) => self.pull(parsed, info.is_podman).await.map_err(|error| {
                 let message = format!("the image {name} is not on this host and could not be pulled: {error}");
                 EngineError::new(error.kind, message)
             })?,
@@ -74,6 +131,16 @@ impl Images {
                 return Err(EngineError::new(EngineErrorKind::Missing, message));
             }
         };
+        self.pin_image(reference, untagged, &info).await
+    }
+
+    /// Pins an image that is in the engine. The caller must hold the lock of its name.
+    async fn pin_image(
+        &self,
+        reference: &str,
+        untagged: UntaggedImage,
+        info: &EngineInfo,
+    ) -> Result<PinnedImage, EngineError> {
         let image = &untagged.image;
         let content = self.content(&untagged.image).await;
         // An image that the engine cannot export is incomplete. Only a pull produces such an image, so it must have
@@ -81,7 +148,7 @@ impl Images {
         let is_incomplete = content.as_ref().is_err_and(|error| !error.is_transient());
         let is_from_docker_hub = content.as_ref().is_ok_and(|content| content.is_from_docker_hub);
         let was_pulled = untagged.source_name.is_some() || is_incomplete || is_from_docker_hub;
-        let upstream = parsed.and_then(|parsed| upstream(&parsed, image, was_pulled, is_podman));
+        let upstream = Reference::parse(reference).and_then(|name| upstream(&name, image, was_pulled, info.is_podman));
         let substitute = if is_incomplete { self.confirmed(upstream.as_deref()).await } else { None };
         let (digest, size) = match (&content, substitute) {
             (Ok(content), _) => (content.digest.to_string(), content.size),
@@ -92,11 +159,11 @@ impl Images {
             (Err(error), None) => {
                 self.0.tags.discard(&untagged).await;
                 let message =
-                    format!("could not pin the image {name}: {error}. Check that `docker save` can export it");
+                    format!("could not pin the image {reference}: {error}. Check that `docker save` can export it");
                 return Err(EngineError::new(error.kind, message));
             }
         };
-        let platform = image.platform.clone().unwrap_or(platform);
+        let platform = image.platform.clone().unwrap_or_else(|| info.platform.clone());
         let pinned = PinnedImage { reference: reference.to_owned(), digest, upstream, platform, size };
         self.0.tags.keep(&untagged, &local_name(&pinned), content.ok(), Some(SystemTime::now())).await?;
         Ok(pinned)

@@ -60,6 +60,7 @@ impl Storage<'_> {
     pub(crate) async fn run(&self, task: StorageTask) -> Result<Value, EngineError> {
         let lasting = |workload: Name| PersistentDirectory { all: self.directory.to_owned(), workload };
         match task {
+            StorageTask::PinFromRegistry { reference } => Ok(json!(self.images.pin_from_registry(&reference).await?)),
             StorageTask::Pull { reference } => self.images.refresh(&reference).await.map(|()| Value::Null),
             StorageTask::ImageVolumes { images } => {
                 let mut found = BTreeMap::new();

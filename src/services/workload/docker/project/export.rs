@@ -20,7 +20,7 @@ use crate::workload::{
         compose::{replica, round_trip},
         definition::{
             contents::{Project, object_at},
-            create,
+            create, ports,
             setup::Setup,
         },
         mounts::request as mounts,
@@ -58,13 +58,14 @@ pub(crate) async fn export(
     }
 
     // Publish the ports as Compose would, and drop the links, which do not work without the node.
-    let plan = ContainerPlan { has_original: true, hosts: Vec::new(), aliases: Vec::new(), ..plan.clone() };
+    let exported = ContainerPlan { has_original: true, hosts: Vec::new(), aliases: Vec::new(), ..plan.clone() };
     let files = directory.join("files");
     let gate = Gate { directory: files.display().to_string(), ..Gate::default() };
     let labels = BTreeMap::new();
     let setup =
-        Setup { name, labels, epoch: Epoch(1), gate: Some(&gate), plan: &plan, images: &images, unpacked, info };
-    let project = creation::project(&setup)?;
+        Setup { name, labels, epoch: Epoch(1), gate: Some(&gate), plan: &exported, images: &images, unpacked, info };
+    let mut project = creation::project(&setup)?;
+    ports::keep_unpublished_local(&mut project, plan);
 
     if files.exists() {
         fs::remove_dir_all(&files).map_err(failed)?;
