@@ -64,7 +64,8 @@ impl Program {
             return Self { path, release: 1 };
         }
         let printed = String::from_utf8(Command::new(&path).arg("--version").output().unwrap().stdout).unwrap();
-        let version = printed.split_whitespace().nth(1).unwrap();
+        // The version may be followed by a commit, as in `postroad 0.5.0+af87fb2`.
+        let version = printed.trim().split([' ', '+']).nth(1).unwrap();
         let release = VERSIONS.iter().position(|known| *known == version).map_or(THIS_RELEASE, |index| index + 2);
         Self { path, release }
     }
