@@ -9,14 +9,26 @@ use postroad_test_support::{
         engine::{Product, Setup, compose_tool},
         image::Image,
     },
+    programs,
 };
 use rustix::process::Signal;
+
+use super::bank;
 
 /// Like a database, it writes to its data when it shuts down cleanly.
 const DATABASE: &str = "trap 'echo checkpoint >>/data/shutdowns; exit 0' TERM
 while true; do sleep 0.1 & wait $!; done";
 
 const NAMED_VOLUME: &str = "services: { db: { image: 'db:1', pull_policy: never, volumes: ['data:/data'] } }
+volumes: { data: { name: orders } }";
+
+const POSTGRES: &str = "services:
+  db:
+    image: 'bank:1'
+    pull_policy: never
+    command: postgres
+    stop_signal: SIGINT
+    volumes: ['/usr:/usr:ro', 'data:/data/postgres']
 volumes: { data: { name: orders } }";
 
 fn one_host(product: Product) -> Option<EngineEnv> {
@@ -114,6 +126,34 @@ fn only_a_second_instance_of_the_database_is_stopped() {
     assert_eq!(engine.running(), ["backup", "once", "shop-db-1"]);
     assert_eq!(engine.inspect("shop-db-1")["State"]["StartedAt"], started);
     assert_eq!(shutdowns(&env), "");
+}
+
+#[test]
+fn postgres_keeps_its_rows_when_compose_runs_in_a_copy_of_the_directory() {
+    let Some(env) = programs::find(&["initdb"]).and_then(|_| one_host(Product::Docker)) else { return };
+    let engine = env.engine(0);
+    env.load(&bank::image());
+    let file = write_project(&env, "shop", POSTGRES);
+    workload(&env, &format!("add shop --compose {file} --on ams-1 --prove-after 1"));
+    let query = |sql: &str| {
+        let psql = "/usr/lib/postgresql/15/bin/psql --host /tmp --username postgres --no-align --tuples-only";
+        engine.try_run(&format!("docker exec shop-db-1 {psql} --command '{sql}'"))
+    };
+    let insert = || query("insert into orders select generate_series(1, 1000)").unwrap();
+    env.eventually("PostgreSQL responds", || query("create table orders (id int)").is_ok());
+    insert();
+
+    let copy = write_project(&env, "copy", POSTGRES);
+    let _ = engine.try_run(&format!("docker-compose --file {copy} up --detach"));
+    insert();
+    await_report(&env, "keeps copy-db-1 from running");
+    env.eventually("the copy stops", || !is_running(&env, "copy-db-1"));
+    insert();
+
+    workload(&env, "stop shop");
+    workload(&env, "start shop");
+    env.eventually("PostgreSQL responds again", || query("select 1").is_ok());
+    assert_eq!(query("select count(*) from orders").unwrap(), "3000");
 }
 
 /// The duplicate starts while the node is down, so the node finds it running.
