@@ -208,7 +208,9 @@ impl Services {
     fn can_keep_running(&self, container: &Container) -> bool {
         let is_unhealthy = container.health.as_ref().is_some_and(|health| health.is_healthy == Some(false));
         let runs = container.pid().is_some() && self.lifecycle(container) != Lifecycle::Recovering;
-        runs && !is_unhealthy && (self.rules.may_keep_main || !self.is_main(&container.service))
+        runs && !is_unhealthy
+            && !self.is_result_deferred(container)
+            && (self.rules.may_keep_main || !self.is_main(&container.service))
     }
 
     fn drain(&mut self, service: &str, ids: BTreeSet<String>) {

@@ -18,22 +18,20 @@ fn updated(all: Vec<Service>, names: &[&str], start_period: Option<u64>) -> Benc
 
 #[test]
 fn container_that_was_never_healthy_fails_only_after_the_start_period() {
-    for name in ["web", "db"] {
+    for main in ["web", "db"] {
         for (chosen, period) in [(None, 120), (Some(300), 300), (Some(900), 900)] {
             let all = vec![service("db", &[]), service("web", &[("db", Condition::Healthy)])];
             let mut bench = updated(all, &["db", "web"], chosen);
-            if name == "web" {
-                assert_eq!(bench.check("db", true).steps(), "start web");
-            }
-            assert_eq!(bench.wait(30).check(name, false).steps(), "");
+            bench.services.main = Some(main.to_owned());
+            assert_eq!(bench.wait(30).check("db", false).steps(), "");
             assert_eq!(bench.wait(period - 31).steps(), "");
-            assert_eq!(bench.failure(), "", "{name} {chosen:?}");
+            assert_eq!(bench.failure(), "", "{main} {chosen:?}");
             let project_status = bench.services.project_status(bench.now());
             assert!(!project_status.may_prove && !project_status.is_main_starting, "{project_status:?}");
             assert!(!matches!(project_status.blocker, Some(StartBlocker::Failed(_))), "{project_status:?}");
 
             bench.wait(1).steps();
-            assert_eq!(bench.failure(), format!("its service {name} is unhealthy"), "{chosen:?}");
+            assert_eq!(bench.failure(), "its service db is unhealthy", "{main} {chosen:?}");
         }
     }
 }
