@@ -60,9 +60,13 @@ fn settings(container: &Value) -> Value {
     let mut mounts = BTreeMap::new();
     for mount in container["Mounts"].as_array().unwrap() {
         let source = mount["Source"].as_str().unwrap();
+        let target = mount["Destination"].as_str().unwrap();
         // Secrets and `config` mounts are in the gate, whose path may differ for each replica.
         let source = if source.starts_with("/run/postroad-gates/") { "the gate" } else { source };
-        mounts.insert(mount["Destination"].as_str().unwrap(), json!([source, mount["RW"]]));
+        // An adopted container does not mount the gate itself, but its clone does.
+        if !target.starts_with("/.postroad") {
+            mounts.insert(target, json!([source, mount["RW"]]));
+        }
     }
     let config = &container["Config"];
     let mut variables: Vec<_> = config["Env"].as_array().into_iter().flatten().filter_map(Value::as_str).collect();
@@ -167,4 +171,8 @@ fn containers_of_0_5_0_keep_their_settings_and_data() {
 
     host.env.hosts.cli(0, "workload set shop --compose /srv/shop/compose.yaml").done();
     host.assert_intact("after a deploy of the same files");
+
+    // Release 0.5.0 would have written the first revision's page into the data mount.
+    host.env.hosts.cli(0, "workload rollback shop").done();
+    host.assert_intact("after a rollback");
 }
