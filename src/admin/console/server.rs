@@ -52,7 +52,7 @@ use self::{
     live::Content,
     public::{OpenRoute, SIGN_IN},
     request::RequestHead,
-    responses::redirect,
+    responses::{redirect, refusal},
     source::{NodeSide, Source},
 };
 use super::{
@@ -243,7 +243,7 @@ async fn serve_authenticated(console: Console, credential: &Credential, request:
     if pages::shows_output(path)
         && let Err(failure) = credential.operator()
     {
-        return operating::refusal(&failure);
+        return refusal(&failure);
     }
     match path.as_str() {
         SIGN_IN => redirect("/"),

@@ -15,7 +15,11 @@ use postroad_cluster::id::Name;
 use postroad_host::output::errors::Failure;
 use tokio::time::sleep;
 
-use super::{operating::refusal, plain, request::RequestHead, source::Source};
+use super::{
+    request::RequestHead,
+    responses::{plain, refusal},
+    source::Source,
+};
 use crate::console::actions::{Identity, Role, wrong_token};
 
 /// How often the credential of an open stream is verified again. Each check reads two small files.

@@ -27,7 +27,14 @@ use tokio::{
     time::{sleep, timeout},
 };
 
-use super::{Console, access::Credential, acting::FORM_BYTES_MAX, plain, request::RequestHead, source::Source};
+use super::{
+    Console,
+    access::Credential,
+    acting::FORM_BYTES_MAX,
+    request::RequestHead,
+    responses::{data, plain, refusal},
+    source::Source,
+};
 use crate::{
     console::{
         actions::ConsoleAuditEntry,
@@ -60,20 +67,6 @@ const LOG_LINES: &str = "1000";
 pub(super) fn handles_post(path: &str) -> bool {
     let is_known = matches!(path, "/answer" | "/adoptable");
     is_known || path.starts_with("/logs/") || operation_at(path).is_some()
-}
-
-/// Builds an error response. It never uses 401, which would make the browser prompt for a password.
-pub(super) fn refusal(failure: &Failure) -> Response {
-    let status = match &*failure.code {
-        "TOKEN_MISSING" | "TOKEN_WRONG" | "CROSS_SITE" => StatusCode::FORBIDDEN,
-        "TOKEN_RATE_LIMITED" => StatusCode::TOO_MANY_REQUESTS,
-        _ => status_of(failure),
-    };
-    plain(status, "application/json", failure.envelope().to_string())
-}
-
-pub(super) fn data(value: &Value) -> Response {
-    plain(StatusCode::OK, "application/json", json!({ "data": value }).to_string())
 }
 
 /// Spawns `work`, and streams its events as the response.

@@ -19,10 +19,9 @@ use super::{
     Console, ICON, OPERATE_SCRIPT, SCRIPT, STYLE,
     access::{Credential, token_missing},
     live::Content,
-    operating::{data, refusal},
     pages::RenderedPage,
     request::RequestHead,
-    responses::{plain, redirect, static_file},
+    responses::{data, plain, redirect, refusal, static_file},
     source::Source,
 };
 use crate::{
