@@ -126,6 +126,8 @@ fn others_are_refused(hosts: &Hosts, operator: &Caller) {
     let next_port = operator.with_origin(&format!("http://{}", free_address()));
     let nowhere = operator.with_origin("");
 
+    eventually("the summary lists the link", || stranger.get("/links").text().contains(">db<"));
+
     // A request without a form is a GET.
     let mut requests: Vec<(String, Option<String>)> = Vec::new();
     for path in operation_paths() {

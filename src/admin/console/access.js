@@ -13,7 +13,8 @@ function storedSecret() {
 // Without a secret, the browser sends its cached Basic auth password, if it has one.
 function fetchWith(secret, address, options) {
   const headers = secret ? { ...options.headers, Authorization: "Bearer " + secret } : options.headers;
-  return fetch(address, { ...options, headers });
+  // A relative address would inherit a password from the page's URL, which fetch rejects.
+  return fetch(new URL(address, location.origin), { ...options, headers });
 }
 
 // Like fetch, with the stored secret. A revoked or expired secret is forgotten, and the request is repeated without it.

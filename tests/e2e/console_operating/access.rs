@@ -146,7 +146,6 @@ fn a_browser_shows_pages_only_while_it_has_a_key_and_keeps_the_key_from_other_po
     }
     let cluster = cluster(1, "--on ams-1");
     let hosts = &cluster.0;
-    hosts.cli(0, &format!("link add db --from ams-1={} --to ams-1={}", free_address(), hosts.address(0))).done();
     let url = operator_url(hosts, 0);
     let (console, key) = url.split_once("/#key=").unwrap();
     let mut operator = Operator::open(&url, WIDE);
