@@ -9,7 +9,7 @@ use postroad_api::{
     Failure,
     types::{Obstacle, WorkloadSpec, ports::PortRange},
 };
-use postroad_cluster::workload::container::port_access::PortAccess;
+use postroad_cluster::workload::container::{mount::HostUse, port_access::PortAccess};
 use postroad_core::collect::Collect as _;
 
 use crate::options::workload::{Flags, ports::answer};
@@ -72,15 +72,28 @@ pub fn question(undecided: &[PortRange], is_declared: bool) -> Obstacle {
     }
 }
 
-/// Describes the local ports that become public when a workload returns to the revision `target`.
+/// Describes the local ports that become public when a workload returns to the revision `target`. A revision that
+/// publishes ports may have a port without an answer, because it was adopted or is from an earlier release.
 pub fn reopened(current: &WorkloadSpec, target: &WorkloadSpec) -> Vec<String> {
-    let current = answers(current);
-    let target = answers(target);
-    let ranges = current.keys().chain(target.keys()).filter_map(|name| PortRange::parse(name)).collect_set();
-    let is_reopened = |range: &&PortRange| {
-        range.access(&current) == Some(PortAccess::Local) && range.access(&target) == Some(PortAccess::Public)
+    let Some(containers) = target.containers.as_ref().filter(|target| target.host_uses.contains(&HostUse::Ports))
+    else {
+        return Vec::new();
     };
-    ranges.iter().filter(is_reopened).map(|range| format!("{range} is local, and will be public again")).collect()
+    let current = answers(current);
+    let target = &containers.port_access;
+    let ranges = current.keys().chain(target.keys()).filter_map(|name| PortRange::parse(name)).collect_set();
+    let mut lines = Vec::new();
+    for range in ranges.iter().filter(|range| range.access(&current) == Some(PortAccess::Local)) {
+        match range.access(target) {
+            Some(PortAccess::Public) => lines.push(format!("{range} is local, and will be public again")),
+            None if containers.images.contains_key(range.service()) => {
+                lines
+                    .push(format!("{range} is local, and will be public if that revision lists it without an address"));
+            }
+            Some(PortAccess::Local) | None => {}
+        }
+    }
+    lines
 }
 
 fn list(ranges: &[PortRange]) -> String {
@@ -89,7 +102,7 @@ fn list(ranges: &[PortRange]) -> String {
 
 #[cfg(test)]
 mod tests {
-    use postroad_cluster::workload::container::ContainerKind;
+    use postroad_cluster::workload::container::{ContainerKind, PinnedImage};
 
     use super::*;
 
@@ -131,8 +144,15 @@ mod tests {
             ("db:5432=local", "db:5000-6000=public", 1),
             ("db:5432=public", "db:5432=local", 0),
             ("db:5432=local", "db:5432=local web:80=public", 0),
+            ("db:5432=local", "", 1),
+            ("mail:25=local", "", 0),
         ] {
-            assert_eq!(reopened(&spec(current), &spec(target)).len(), expected, "{current} to {target}");
+            let mut restored = spec(target);
+            assert_eq!(reopened(&spec(current), &restored), [""; 0], "that revision publishes no ports");
+            let containers = restored.containers.as_mut().unwrap();
+            containers.host_uses.insert(HostUse::Ports);
+            containers.images.insert("db".to_owned(), PinnedImage::default());
+            assert_eq!(reopened(&spec(current), &restored).len(), expected, "{current} to {target}");
         }
     }
 }

@@ -5,7 +5,7 @@ use std::fs;
 use postroad_test_support::{
     engines::{
         EngineEnv,
-        engine::{Engine, Setup, compose_tool},
+        engine::{Engine, Product, Setup, compose_tool},
         image::Image,
         newer::{self, ImageStore},
     },
@@ -66,6 +66,43 @@ fn pulled_image_with_volume_runs_alongside_image_with_same_base() {
     assert_eq!(added["spec"]["containers"]["mounts"][0]["target"], "/db", "{added}");
     assert_eq!(env.hosts.cli(0, "workload exec shop --service db -- cat /www/index.html").done()["stdout"], "db");
     assert!(home.engine.inspect("postroad-image-probe").is_null());
+}
+
+// These engines give a digest to every image, so only the registry can tell whether an image came from there.
+#[test]
+fn podman_and_containerd_store_look_up_only_images_from_the_registry() {
+    let insecure = format!("--insecure-registry={REGISTRY}");
+    let Some(containerd) = programs::find(&["docker-registry"]).and_then(|_| newer::setup(ImageStore::Containerd))
+    else {
+        return;
+    };
+    let allow_http = r#"mkdir -p .config/containers
+        printf '[[registry]]\nlocation = "10.97.0.1:5000"\ninsecure = true\n' >.config/containers/registries.conf"#;
+    let mut setups = [Setup::default(), containerd, Setup::default()];
+    setups[0].arguments.push(insecure.clone());
+    setups[1].arguments.push(insecure);
+    setups[2] = Setup { product: Product::Podman, at_boot: Some(allow_http), ..Setup::default() };
+    let Some(mut env) = EngineEnv::with(&setups) else { return };
+    env.start_fleet();
+    let _registry = Registry::start(&env);
+    let builder = Host::new(&env, 0);
+    log_in(&builder);
+    for (number, node) in [(1, "fra-1"), (2, "par-1")] {
+        let host = Host::new(&env, number);
+        let name = format!("{REGISTRY}/{node}:latest");
+        let deploy = |verb: &str| {
+            let flags = format!("--image {name} --on {node} --mode available --prove-after 0");
+            env.hosts.cli(0, &format!("workload {verb} on-{node} {flags}")).done();
+            env.hosts.cli(0, &format!("workload exec on-{node} -- cat /www/index.html")).done()["stdout"].take()
+        };
+        log_in(&host);
+        push(&builder, &Image::web(&name, "old"));
+        host.engine.run(&format!("docker pull --quiet {name}"));
+        push(&builder, &Image::web(&name, "new"));
+        assert_eq!(deploy("add"), "new", "on {node}");
+        host.engine.load(&Image::web(&name, "local"));
+        assert_eq!(deploy("set"), "local", "on {node}");
+    }
 }
 
 #[test]

@@ -5,6 +5,7 @@ use std::fs;
 use postroad_test_support::{
     engines::{EngineEnv, engine::compose_tool, image::Image},
     hosts::CommandOutput,
+    releases::{self, Release},
     streams::Terminal,
 };
 use serde_json::json;
@@ -121,4 +122,29 @@ fn adopted_project_keeps_its_bindings_and_is_asked_only_about_new_ports() {
     assert!(error.contains("--publish db:7000-7002/udp=local") && !error.contains("2222"), "{error}");
     workload(&env, &format!("{set} --publish db:7000-7002/udp=local")).done();
     assert_eq!(bindings(&env), "0.0.0.0:2222 127.0.0.1:7000 127.0.0.1:7001 127.0.0.1:7002");
+}
+
+#[test]
+fn project_from_the_previous_release_keeps_its_bindings_and_can_get_a_local_port_before_the_level_rises() {
+    let Some(mut env) = compose_tool().and_then(|_| EngineEnv::new(1)) else { return };
+    env.hosts.programs.fill(Release::PREVIOUS.program());
+    env.start_fleet();
+    env.load(&Image::web("web:1", "one"));
+    let file = project(&env, "ports: ['2222:80']");
+    workload(&env, &format!("add shop --compose {file} --on ams-1 {SERVED}")).done();
+    let set = format!("set shop --compose {file}");
+
+    // Only the command is upgraded.
+    env.hosts.programs.fill(Release::This.program());
+    assert_eq!(workload(&env, &set).done()["status"]["revision"], 1);
+    project(&env, "ports: ['2222:80', '5432:80']");
+    workload(&env, &set).failed(3, UNDECIDED);
+
+    releases::switch(&mut env.hosts, 0, Release::This);
+    env.hosts.until(0, "workload show shop", |shown| shown["status"]["state"] == "running");
+    assert!(!workload(&env, &set).failed(3, UNDECIDED).contains("2222"));
+    let changed = workload(&env, &format!("{set} --publish db:5432=local")).done();
+    assert!(changed["spec"]["containers"]["port_access"].is_null(), "{changed}");
+    assert_eq!(bindings(&env), "0.0.0.0:2222 127.0.0.1:5432");
+    workload(&env, &set).failed(3, UNDECIDED);
 }
