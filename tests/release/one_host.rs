@@ -76,7 +76,8 @@ fn single_host_project_shows_and_preserves_its_compose_inputs() {
     assert_eq!((&same["status"]["revision"], original(&env).0), (&json!(1), before.0));
 
     write(&env, "new/compose.yaml", &SHOP.replacen("web:1", "web:2", 1));
-    let update = cli(&env, &format!("set shop --compose {base}"));
+    cli(&env, &format!("set shop --compose {base}")).failed(3, "NOT_CONFIRMED");
+    let update = cli(&env, &format!("set shop --compose {base} --yes"));
     for line in ["~ web: environment.MODE", "- web: environment.TOKEN", "~ web: image", "omits compose.override.yaml"] {
         assert!(update.text.contains(line), "{line}: {}", update.text);
     }

@@ -134,8 +134,7 @@ pub(super) fn set(
     if is_printed_early {
         print_effects(context, name, &update);
     }
-    // Only ask interactively, because scripts have always been allowed to omit a file.
-    if update.warning.is_some() && passphrase::is_interactive() {
+    if update.warning.is_some() {
         confirm(yes, "the workload will lose the settings from the omitted Compose files")?;
     }
     if adds_standby {
