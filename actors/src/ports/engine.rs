@@ -1,6 +1,8 @@
 //! The port for a host's container engine. A response from the engine never proves that a replica has stopped. Only the
 //! [`Fence`](super::fence::Fence) can prove that.
 
+mod error;
+
 use std::{collections::BTreeSet, fmt, future::Future, pin::Pin, sync::Arc, time::Duration};
 
 use postroad_api::types::adoptable::RunningContainer;
@@ -16,6 +18,7 @@ use postroad_cluster::{
 use postroad_transport::network::{Pending, TcpStream};
 use serde::{Deserialize, Serialize};
 
+pub use self::error::{EngineError, EngineErrorKind};
 pub use super::original::{Definition, Obstacle};
 use super::{
     command::{CommandRequest, StartedCommand},
@@ -207,54 +210,6 @@ pub trait ReplicaNetwork: Send + Sync + fmt::Debug {
     /// Releases the replica's namespaces after it has stopped.
     fn close(&self);
 }
-
-/// An error from the engine.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct EngineError {
-    pub kind: EngineErrorKind,
-    /// What happened and, if known, what to do. Never contains a secret.
-    pub message: String,
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum EngineErrorKind {
-    /// The request was not sent, or something that it needs is temporarily unavailable.
-    Unavailable,
-    /// The engine did not respond. It may have executed the request, or may still do so.
-    Unanswered,
-    /// The engine has no such container or image.
-    Missing,
-    /// The request is invalid, or the engine rejected it.
-    Refused,
-}
-
-impl EngineError {
-    pub fn new(kind: EngineErrorKind, message: impl Into<String>) -> Self {
-        Self { kind, message: message.into() }
-    }
-
-    pub fn refused(message: impl Into<String>) -> Self {
-        Self::new(EngineErrorKind::Refused, message)
-    }
-
-    pub fn unavailable(message: impl Into<String>) -> Self {
-        Self::new(EngineErrorKind::Unavailable, message)
-    }
-
-    /// Whether the error is unrelated to the workload. Such an error delays an operation but does not fail a replica.
-    #[must_use]
-    pub const fn is_transient(&self) -> bool {
-        matches!(self.kind, EngineErrorKind::Unavailable | EngineErrorKind::Unanswered)
-    }
-}
-
-impl fmt::Display for EngineError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.message)
-    }
-}
-
-impl std::error::Error for EngineError {}
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct EngineInfo {

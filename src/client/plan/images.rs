@@ -1,6 +1,7 @@
 //! Resolves `--image` and `--compose` into images pinned by digest and a container definition (AV-5).
 
 mod kept;
+mod obstacles;
 mod source;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -8,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use data_encoding::BASE64;
 use postroad_api::{
     Failure, closest_match, endpoint,
-    types::{Definition, Description, EngineHost, Obstacle, Task, UsedImage, WorkloadDefinition, storage::StorageTask},
+    types::{Definition, Description, EngineHost, Task, UsedImage, WorkloadDefinition, storage::StorageTask},
 };
 use postroad_cluster::{
     id::NodeId,
@@ -19,10 +20,12 @@ use postroad_cluster::{
     },
 };
 use postroad_core::collect::{self, Collect as _};
-use serde_json::json;
 
-pub use self::kept::is_meant;
 use self::source::source;
+pub use self::{
+    kept::is_meant,
+    obstacles::{refusal, sentence},
+};
 use super::{
     draft::Draft,
     jobs::{self, Hosts},
@@ -488,24 +491,6 @@ fn check_service<T>(service: &str, services: &BTreeMap<String, T>) -> Result<(),
         |nearest| format!("Did you mean --service {nearest}?"),
     );
     Err(Failure::refused("WORKLOAD_INVALID", printable(&message)).hint(printable(&hint).into_owned()))
-}
-
-/// Formats an obstacle or warning as one line, including its code.
-pub fn sentence(Obstacle { code, message, hint }: &Obstacle) -> String {
-    printable(&format!("{message} ({code}). {hint}")).into_owned()
-}
-
-/// Converts the first obstacle into an error. The error's details list all obstacles.
-pub fn refusal(obstacles: &[Obstacle]) -> Failure {
-    let Some((first, others)) = obstacles.split_first() else {
-        return Failure::failed("ANSWER_MALFORMED", "the host returned neither a container definition nor an error")
-            .hint("Check that all nodes run the same release: postroad node list");
-    };
-    let hints = [printable(&first.hint).into_owned()].into_iter();
-    let hints = hints.chain(others.iter().map(|other| format!("Also: {}", sentence(other))));
-    Failure::refused(first.code.clone(), printable(&first.message))
-        .hint(hints.collect::<Vec<_>>().join("\n"))
-        .details(json!({ "found": obstacles }))
 }
 
 #[cfg(test)]
