@@ -1,12 +1,7 @@
 //! Boots this release on the disk of a container host that an earlier release left after a power loss.
 //! `tests/fixtures/make_host.py` shows what ran there.
 
-use std::{
-    collections::BTreeMap,
-    env::consts::ARCH,
-    fs,
-    path::{Path, PathBuf},
-};
+use std::{collections::BTreeMap, env::consts::ARCH, fs, path::Path};
 
 use postroad_test_support::{
     engines::{
@@ -121,7 +116,7 @@ impl StoredHost {
     }
 
     fn read(container: &Value, path: &str) -> Vec<u8> {
-        let file = PathBuf::from(format!("/proc/{}/root/{path}", container["State"]["Pid"]));
+        let file = Path::new("/proc").join(container["State"]["Pid"].to_string()).join("root").join(path);
         fs::read(file).unwrap_or_else(|error| panic!("{path} in {}: {error}", container["Name"]))
     }
 
