@@ -113,7 +113,7 @@ impl Update {
         let warning = missing_files_warning(&origin.files, files, &differences);
         let removed_files = draft.config_files.removed.clone();
         let kept = kept_images(draft).into_iter().map(|kept| kept.message).collect();
-        Ok(Self { warning, differences, kept, image_changes, removed_files, ..Self::default() })
+        Ok(Self { differences, warning, kept, image_changes, removed_files, ..Self::default() })
     }
 
     /// The services that only the new revision has.

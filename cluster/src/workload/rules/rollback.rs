@@ -63,7 +63,7 @@ fn undoes_rotation(history: &History, number: u32) -> bool {
     // A rollback from another program may end at a revision that a rotation created. Repeating that command, as a client
     // does if the response is lost, must not go on to undo the rotation.
     let left = history.rollout().filter(|rollout| rollout.is_manual_rollback).map(|rollout| rollout.revision);
-    if left.is_some_and(|left| history.revision(left).filter(is_same_program).is_none()) {
+    if left.is_some_and(|left| !history.revision(left).is_some_and(|revision| is_same_program(&revision))) {
         return false;
     }
     let previous = |revision: &&Revision| history.revision(revision.previous?).filter(is_same_program);
@@ -98,8 +98,8 @@ pub(crate) fn apply(
     let Some((target, template)) = changed.filter(|(target, template)| target.template != *template) else {
         return deploy::roll_back_to(records, entry, name, number, cluster);
     };
-    let runs_the_same = |revision: &&Revision| !revision.template.needs_rollout_to(&template);
-    if history.revision(history.current).filter(runs_the_same).is_some() {
+    let runs_the_same = |revision: &Revision| !revision.template.needs_rollout_to(&template);
+    if history.revision(history.current).is_some_and(runs_the_same) {
         let current = history.current;
         return if history.is_proven(current) {
             deploy::roll_back_to(records, entry, name, current, cluster)
@@ -108,7 +108,7 @@ pub(crate) fn apply(
         };
     }
     let is_usable = |revision: &&Revision| revision.proven.is_some() && data::spec::has_data_of(known, revision.number);
-    if let Some(proven) = history.revisions.iter().rev().filter(is_usable).find(runs_the_same) {
+    if let Some(proven) = history.revisions.iter().rev().filter(is_usable).find(|revision| runs_the_same(revision)) {
         let proven = proven.number;
         return deploy::roll_back_to(records, entry, name, proven, cluster);
     }

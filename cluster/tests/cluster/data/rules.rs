@@ -52,7 +52,7 @@ fn data_requires_one_replica_on_listed_nodes_and_valid_settings() {
         })
     };
     let boxed = || container(&[A, B], &["db"]);
-    let cases: [(WorkloadSpec, Result<(), Code>); 21] = [
+    let cases: Vec<(WorkloadSpec, Result<(), Code>)> = vec![
         (process(&[A]), Ok(())),
         (process(&[A, B, C]), Ok(())),
         (boxed(), Ok(())),

@@ -30,6 +30,7 @@ pub(crate) type MountedFiles = BTreeMap<String, String>;
 #[derive(Clone, PartialEq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(Debug))]
 #[serde(rename_all = "kebab-case")]
+#[expect(clippy::large_enum_variant, reason = "a value lives only while one definition is decoded")]
 pub(crate) enum Contents {
     Container(Cloned),
     Project(Project),
