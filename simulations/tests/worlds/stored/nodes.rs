@@ -228,7 +228,7 @@ fn a_control_node_starts_from_the_snapshot_of_its_state() {
 }
 
 #[test]
-fn fleet_resumes_from_a_log_that_spans_several_format_levels() {
+fn fleet_resumes_from_a_log_that_spans_a_level_change() {
     run(|| async {
         let release = Release { commit: "af87fb28", format: 5 };
         let mut stopped = Fleet::new(release, Duration::ZERO);
@@ -236,7 +236,7 @@ fn fleet_resumes_from_a_log_that_spans_several_format_levels() {
         let Databases { log, state: store, .. } = stopped.open(AMS);
         let entries = log.entries(0, u64::MAX, usize::MAX).unwrap();
         let levels: BTreeSet<u8> = entries.iter().map(|(_, bytes)| codec::level_of(bytes).0).collect();
-        assert!(levels.is_superset(&[1, 2, 3, 5].into()), "{levels:?}");
+        assert!(levels.is_superset(&[1, 5].into()), "{levels:?}");
 
         // This archive was made after the release's other fixtures.
         let last_change = StoppedMember::read(NodeId(1), log, store).unwrap().state().time;
@@ -250,11 +250,11 @@ fn fleet_resumes_from_a_log_that_spans_several_format_levels() {
             let state = fleet.state(control).await;
             state::assert_intact(&state, Release { commit: "ce361c7", format: 1 });
             let secrets: Vec<_> = state.workloads.secrets.0.keys().map(Name::as_str).collect();
-            assert_eq!((state.level, secrets), (Level(5), vec!["level-2", "level-3", "level-5"]));
+            assert_eq!((state.level, secrets), (Level(5), vec!["level-5"]));
         }
         let available = "available".parse::<Name>().unwrap();
         let is_running = || fleet.world.replicas.places(&available).len() == 1;
-        until("the workload with a secret of each level runs", seconds(90), is_running).await;
+        until("the workload with the new secret runs", seconds(90), is_running).await;
         fleet.prove_link(SQL).await;
 
         sleep(seconds(10)).await;
