@@ -39,7 +39,7 @@ fn add_secrets(cluster: &Processes) {
     let hosts = &cluster.0;
     let script = hosts.path("shop.sh");
     fs::write(&script, format!("[ -z \"$FAIL\" ] || {{ echo {SECRET}-output; exit 1; }}\nexec sleep 600\n")).unwrap();
-    let flags = format!("--on ams-1 --mode available --drain 0 --prove-after 1 --env PASSWORD={SECRET}-variable");
+    let flags = format!("--on ams-1 --mode available --drain 0 --env PASSWORD={SECRET}-variable");
     cluster.add("shop", &format!("/bin/sh {}", script.display()), &flags);
     hosts.cli(0, "workload wait shop").done();
     let exec =
