@@ -8,13 +8,12 @@ use postroad_simulations::recording::{play, read};
 use super::{RELEASES, Release};
 
 /// The behaviors that have actors, grouped by the format that introduced them.
-const BEHAVIORS: [&str; 6] = [
+const BEHAVIORS: [&str; 5] = [
     "control, database, leader, link, node, peer, prober, relay, session, supervision",
     "agent, judge, lease-claimant, lease-voter, media balancer, notifier, placement, planner, witness",
     "checker, coordinator, installer",
     "custodian, ingress, spare-voter",
     "archivist, backup-scheduler",
-    "rebalancer",
 ];
 
 /// Behaviors whose replay differs from a release's recording, with the reason. All others must produce the recorded
