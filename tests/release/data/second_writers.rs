@@ -55,13 +55,13 @@ fn is_running(env: &EngineEnv, container: &str) -> bool {
     env.engine(0).inspect(container)["State"]["Running"] == true
 }
 
-/// Waits until `status` reports the container, which does not change its exit status.
+/// Waits until `status` reports the container, with a severity that does not change its exit status.
 #[track_caller]
 fn await_report(env: &EngineEnv, words: &str) {
     env.hosts.until(0, "status", |status| {
-        problem(status, "WORKLOAD_DATA_SHARED").is_some_and(|found| found["message"].to_string().contains(words))
+        problem(status, "WORKLOAD_DATA_SHARED")
+            .is_some_and(|found| found["severity"] == "at-risk" && found["message"].to_string().contains(words))
     });
-    env.hosts.cli(0, "status").done();
 }
 
 fn shutdowns(env: &EngineEnv) -> String {

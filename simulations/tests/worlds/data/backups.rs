@@ -70,6 +70,17 @@ impl Shop {
         assert!(self.world.data.moment_of(&backup.files).unwrap() >= began, "the backup shows an old copy");
     }
 
+    async fn remove_workload(&mut self) {
+        change(&self.world, WorkloadAction::Order { name: name(), order: ReplicaOrder::Stop }).await;
+        self.until("the stop is confirmed", 60, |shop| shop.record().stopped.is_some()).await;
+        change(&self.world, WorkloadAction::Remove { name: name(), is_vouched: false }).await;
+    }
+
+    async fn add_workload_again(&self) {
+        let spec = Box::new(owners::spec(&self.world, &[A], false));
+        change(&self.world, WorkloadAction::Put { name: name(), spec, changed: None }).await;
+    }
+
     async fn await_upload(&mut self, index: usize) {
         let is_uploading =
             |shop: &Self| shop.archivist(index).errand.is_some_and(|errand| errand.state == ErrandState::Uploading);
@@ -226,22 +237,21 @@ fn copies_continue_during_check_and_skipped_check_does_not_fail_backup() {
 #[test]
 fn first_backup_follows_the_first_proven_revision_unless_earlier_backups_could_be_restored() {
     run(|| async {
-        let mut shop = Shop::empty(5_590, Role::Relay).await;
+        let mut shop = Shop::on_one_host(5_590).await;
         // Only simulated workload hosts have restic, and the leader needs it to look into the repository.
         shop.world.crash(AMS);
         shop.world.run_workloads(AMS);
         shop.world.start(AMS).await.unwrap();
         shop.stays("the leader is re-elected", 15, |_| true).await;
+        shop.remove_workload().await;
         shop.set_backups(LATE).await;
-        owners::add(&shop.world, owners::spec(&shop.world, &[A], false)).await.unwrap();
+        shop.add_workload_again().await;
         shop.until("the backup is requested", 180, |shop| shop.backup_log().requested.is_some()).await;
         assert!(shop.record().history.last_proven().is_some());
         shop.backs_up_from(A).await;
 
-        change(&shop.world, WorkloadAction::Order { name: name(), order: ReplicaOrder::Stop }).await;
-        shop.until("the workload stops", 60, |shop| shop.record().stopped.is_some()).await;
-        change(&shop.world, WorkloadAction::Remove { name: name(), is_vouched: false }).await;
-        owners::add(&shop.world, owners::spec(&shop.world, &[A], false)).await.unwrap();
+        shop.remove_workload().await;
+        shop.add_workload_again().await;
         shop.until("the new workload is proven", 180, |shop| shop.record().history.last_proven().is_some()).await;
         shop.stays("the old backup stays the latest", 60, |shop| shop.backup_log() == BackupLog::default()).await;
     });
