@@ -92,7 +92,9 @@ impl StoredHost {
         let env = EngineEnv::with(&[setup])?;
         let engine = env.engine(0);
         engine.stop();
-        engine.run(&format!("rm -r /srv/docker; tar --xattrs --numeric-owner -xzf {} -C /srv", archive.display()));
+        // Docker leaves a mount on its data directory, so only the contents can be removed.
+        engine.run("rm -r /srv/docker/*");
+        engine.run(&format!("tar --xattrs --numeric-owner -xzf {} -C /srv", archive.display()));
         engine.run(&format!("ln -s /srv/postroad {}", env.hosts.path("data-0").display()));
         engine.start();
         let stored: Vec<Value> = serde_json::from_str(&engine.run("cat /srv/containers.json")).unwrap();
