@@ -362,7 +362,7 @@ fn confirm_rollback(context: &Context, name: &Name, revision: Option<u32>) -> Re
         Err(failure) => return Err(failure),
     };
     let Some(target) = revision.or(history.rollback_target) else { return Ok(None) };
-    if let Some(question) = other_data::rollback_question(&history, target) {
+    if let Some(question) = other_data::rollback_question(&context.client()?, &history, target) {
         confirm(false, &question)?;
     }
     // A script gets a warning with the result instead.

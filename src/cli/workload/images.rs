@@ -124,8 +124,8 @@ pub(super) fn resolve(
     mounts::resolve(context, draft, before, choice.as_ref())?;
     mounts::ports::access::settle(&client, draft, written.as_ref(), flags, before, yes)?;
     if let Some(before) = before {
-        let losses = losses::between(&before.spec, &draft.spec);
-        draft.mounts.changed.extend(losses);
+        draft.mounts.changed.extend(losses::between(&before.spec, &draft.spec));
+        draft.mounts.changed.extend(losses::through_images(&client, &before.spec, &draft.spec)?);
     }
     report_kept_images(context, draft);
     if let Some((before, volume_options)) = before.zip(volume_options) {

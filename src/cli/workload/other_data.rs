@@ -3,7 +3,10 @@
 use std::collections::BTreeSet;
 
 use postroad_api::types::{WorkloadHistory, WorkloadSpec};
-use postroad_client::plan::{losses, ports};
+use postroad_client::{
+    Client,
+    plan::{losses, ports},
+};
 use postroad_cluster::{
     printable::{printable, some},
     workload::container::mount::{Mount, MountKind},
@@ -11,10 +14,12 @@ use postroad_cluster::{
 
 /// Lists what a rollback to `target` needs confirmation for: data that a service loses, older data that it returns to,
 /// and ports that become public.
-pub(super) fn rollback_question(history: &WorkloadHistory, target: u32) -> Option<String> {
+pub(super) fn rollback_question(client: &Client, history: &WorkloadHistory, target: u32) -> Option<String> {
     let current = revision_spec(history, history.current)?;
     let restored = revision_spec(history, target)?;
     let mut lines = losses::between(current, restored);
+    // A host that cannot inspect images must not block a rollback during an outage.
+    lines.extend(losses::through_images(client, current, restored).unwrap_or_default());
     let change = DataChange::between(history, history.current, target)?;
     if !change.returned.is_empty() || !lines.is_empty() {
         lines.extend(change.sentence());

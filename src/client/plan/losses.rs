@@ -1,9 +1,15 @@
 //! Finds the data that a change takes away from a service. Every deploy and every rollback asks for confirmation of
 //! these losses, whichever flag, file or image causes them. The files themselves always stay on their node.
 
-use std::path::{Path, PathBuf};
+use std::{
+    collections::BTreeMap,
+    path::{Path, PathBuf},
+};
 
-use postroad_api::types::WorkloadSpec;
+use postroad_api::{
+    Failure,
+    types::{Task, WorkloadSpec, storage::StorageTask},
+};
 use postroad_cluster::{
     printable::printable,
     workload::container::{
@@ -12,7 +18,8 @@ use postroad_cluster::{
     },
 };
 
-use super::mounts::is_system;
+use super::{jobs, mounts::is_system};
+use crate::Client;
 
 /// Returns one line for each loss. The mounts of `after` must be resolved.
 pub fn between(before: &WorkloadSpec, after: &WorkloadSpec) -> Vec<String> {
@@ -28,6 +35,53 @@ pub fn between(before: &WorkloadSpec, after: &WorkloadSpec) -> Vec<String> {
         losses.extend(after.mounts.iter().filter_map(|new| change.loss_through(new)));
     }
     losses.iter().map(|loss| printable(loss).into_owned()).collect()
+}
+
+/// Returns one line for each data mount that stays in place, although the service's new image no longer declares its
+/// path as a volume. The program then most likely keeps its data elsewhere. This asks the host that pinned the images.
+pub fn through_images(client: &Client, before: &WorkloadSpec, after: &WorkloadSpec) -> Result<Vec<String>, Failure> {
+    let Some((before, after)) = before.containers.as_ref().zip(after.containers.as_ref()) else {
+        return Ok(Vec::new());
+    };
+    let has_other_image = |service: &String| {
+        before.images.get(service).zip(after.images.get(service)).is_some_and(|(old, new)| old.digest != new.digest)
+    };
+    let stays = |old: &Mount| after.mounts.iter().any(|new| new.place() == old.place() && files(new) == files(old));
+    let mut at_risk: Vec<&Mount> = before.mounts.iter().filter(|old| holds_data(old) && stays(old)).collect();
+    at_risk.retain(|old| has_other_image(&old.service));
+    if at_risk.is_empty() {
+        return Ok(Vec::new());
+    }
+    let hosts = jobs::engines(client)?.hosts;
+    let declared_by = |containers: &ContainerSpec| -> Result<BTreeMap<String, Vec<String>>, Failure> {
+        let usable = || hosts.iter().filter(|host| host.engine.problem.is_none());
+        let pinning = |spec: &ContainerSpec| usable().find(|host| Some(host.id) == spec.pinned_on);
+        let Some(host) = pinning(containers).or_else(|| pinning(after)).or_else(|| pinning(before)) else {
+            return Ok(BTreeMap::new());
+        };
+        let mut images = containers.images.clone();
+        images.retain(|service, _| at_risk.iter().any(|mount| mount.service == *service));
+        jobs::run(client, &host.node, Task::Storage(StorageTask::ImageVolumes { images }))
+    };
+    let old_volumes = declared_by(before)?;
+    let new_volumes = declared_by(after)?;
+    let mut losses = Vec::new();
+    for mount in &at_risk {
+        // The result is unknown if the host does not have the image. An anonymous volume usually comes from the image.
+        let is_in = |volumes: &BTreeMap<String, Vec<String>>| {
+            volumes.get(&mount.service).map(|paths| paths.contains(&mount.target))
+        };
+        let was_declared = is_in(&old_volumes).unwrap_or(mount.origin == MountOrigin::Anonymous);
+        if was_declared && is_in(&new_volumes) == Some(false) {
+            let loss = format!(
+                "{} is not a volume of the new image, which may not use the data in {}",
+                mount.place(),
+                mount.storage()
+            );
+            losses.push(printable(&loss).into_owned());
+        }
+    }
+    Ok(losses)
 }
 
 /// The text of the confirmation.

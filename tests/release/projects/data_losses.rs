@@ -42,19 +42,21 @@ fn every_change_that_takes_data_from_a_service_needs_confirmation() {
     };
 
     let loss = "/pg/data of db will no longer mount the volume shop_db.pg-data";
-    assert_asks("set shop --image pg:18", loss);
+    // Without the files, the volume stays mounted, but the new image does not look there.
+    let unused = "/pg/data of db is not a volume of the new image";
+    assert_asks("set shop --image pg:18", unused);
     assert_asks(&format!("set shop {}", project(&env, "pg:18", "'pg:/pg'")), loss);
     let file = env.hosts.path("shop.toml");
     fs::write(&file, "[workload]\nname = 'shop'\ncompose = 'compose.yaml'\nprove_after_seconds = 0\n").unwrap();
     assert_asks(&format!("apply {}", file.display()), loss);
-    assert!(workload(&env, "set shop --image pg:18 --dry-run").done()["plan"].to_string().contains(loss));
+    assert!(workload(&env, "set shop --image pg:18 --dry-run").done()["plan"].to_string().contains(unused));
     assert_asks(&format!("set shop {}", project(&env, "pg:17", "")), "/pg of db will no longer mount");
     assert_asks("set shop --mount /pg/data=scratch", "will use a scratch mount instead of the volume");
     let anchored = workload(&env, "set shop --replicas 2").failed(3, "AVAILABILITY_HAS_MOUNTS");
     assert!(!anchored.contains("pg=scratch"), "the hint should not suggest discarding the database: {anchored}");
     assert_eq!(table(), "rows");
 
-    let confirmed = workload(&env, "set shop --image pg:18 --yes");
+    let confirmed = workload(&env, &format!("set shop {} --yes", project(&env, "pg:18", "'pg:/pg'")));
     assert!(confirmed.json["warnings"].to_string().contains(loss), "{}", confirmed.text);
     assert_eq!(table(), "");
     assert_asks("rollback shop", "will hide that part of the volume shop_pg");
