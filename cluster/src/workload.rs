@@ -256,11 +256,8 @@ impl Capability for Workload {
     /// The workloads that the node may run, votes on or connects to.
     fn view(records: &WorkloadRecords, node: NodeId, cluster: &dyn ClusterInfo) -> WorkloadView {
         let has = |level: &Level| !records.workloads.is_empty() && cluster.check_level(*level).is_ok();
-        view::view(
-            records,
-            node,
-            [Level(5), Level(4), Level(3), Level(2)].into_iter().find(has).unwrap_or(Level::FIRST),
-        )
+        let mut levels = (Level::FIRST.0..=Level::NEWEST.0).rev().map(Level);
+        view::view(records, node, levels.find(has).unwrap_or(Level::FIRST))
     }
 
     fn check(records: &WorkloadRecords, cluster: &dyn ClusterInfo) -> Result<(), String> {
