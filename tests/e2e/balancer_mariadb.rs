@@ -322,6 +322,7 @@ fn read_connections_to_a_lagging_replica_are_closed_unless_a_dump_causes_the_lag
     let monitor = format!("user = \"monitor\"\npassword = \"{MONITOR_PASSWORD}\"\nperiod_ms = 300\ntimeout_ms = 3000");
     let balancer =
         Balancer::start(&proxy, &cluster.lines(), &monitor, "max_lag_seconds = 1\nclose_ro_after_lag_seconds = 2");
+    balancer.settle("1", &["2", "3"]);
     cluster.ask(0, "CREATE TABLE shop.orders (id INT)");
     for node in 1..3 {
         until("the table is replicated", || (cluster.ask(node, "SHOW TABLES IN shop") == "orders").then_some(()));

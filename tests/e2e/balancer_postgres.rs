@@ -706,6 +706,7 @@ fn closes_read_connections_to_a_disconnected_standby_by_default() {
 fn query_that_blocks_replay_is_not_closed_for_the_lag_that_it_causes() {
     let Some(cluster) = PostgresCluster::start(2, false) else { return };
     let balancer = balance(&cluster, &[0, 1, 2], "max_lag_seconds = 1\nclose_ro_after_lag_seconds = 2");
+    balancer.settle("db-1", &["db-2", "db-3"]);
     asked(balancer.rw, "CREATE TABLE orders (id int)");
     cluster.ask(1, "ALTER SYSTEM SET max_standby_streaming_delay = -1");
     cluster.ask(1, "SELECT pg_reload_conf()");
