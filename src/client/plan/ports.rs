@@ -58,7 +58,7 @@ pub fn merge(stored: &Answers, flags: &Flags, ports: &BTreeSet<PortRange>) -> Re
 pub fn question(undecided: &[PortRange], is_declared: bool) -> Obstacle {
     let local: Vec<String> = undecided.iter().map(|range| format!("{range}=local")).collect();
     let remedy = if is_declared {
-        format!("Add publish = \"{}\" to the workload's file", local.join(", "))
+        format!("In the workload's file, add \"{}\" to the key publish", local.join(", "))
     } else {
         format!("Add --publish {}", local.join(" --publish "))
     };

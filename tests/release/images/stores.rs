@@ -95,7 +95,8 @@ fn podman_and_containerd_store_look_up_only_images_from_the_registry() {
             env.hosts.cli(0, &format!("workload {verb} on-{node} {flags}")).done();
             env.hosts.cli(0, &format!("workload exec on-{node} -- cat /www/index.html")).done()["stdout"].take()
         };
-        log_in(&host);
+        // Podman cannot log in to a registry without TLS, so the hosts get the builder's credentials.
+        fs::copy(builder.engine.path("client/config.json"), host.engine.path("client/config.json")).unwrap();
         push(&builder, &Image::web(&name, "old"));
         host.engine.run(&format!("docker pull --quiet {name}"));
         push(&builder, &Image::web(&name, "new"));

@@ -70,8 +70,8 @@ fn port_without_an_address_needs_an_answer_which_is_stored_and_exported() {
     for line in [format!("{set} --yes"), format!("{set} --dry-run")] {
         assert!(workload(&env, &line).failed(3, UNDECIDED).contains("publishes db:6000 without"), "{line}");
     }
-    let error = env.hosts.cli(0, &format!("apply {fleet} --yes")).failed(3, UNDECIDED);
-    assert!(error.contains("db:6000=local") && !error.contains("--publish"), "{error}");
+    let error = env.hosts.cli(0, &format!("apply {fleet} --yes")).failed(1, "CONFIG_INVALID");
+    assert!(error.contains(UNDECIDED) && error.contains("db:6000=local") && !error.contains("--publish"), "{error}");
     let mut terminal = Terminal::start(env.hosts.command(0, &["workload", "set", "shop", "--compose", &file]));
     terminal.shows("Type local or public");
     terminal.types("public\n");
