@@ -97,7 +97,9 @@ impl Creation<'_> {
             // Let the Compose tool create the containers directly on Podman. Podman reports settings in a different
             // form than it accepts them, so a copy of a template could lose a setting, or the mount that fences it.
             services::retain_services(&mut model, &part, &all);
-            log_limit::limit_services(&mut model, text(&client.get("/info").await?["LoggingDriver"]));
+            // Only Podman's own API reports its default logging driver.
+            let info = client.get("/libpod/info").await?;
+            log_limit::limit_services(&mut model, text(&info["host"]["logDriver"]));
             return create::project(client, tool, &project, &model, &setup.name, setup).await.map(drop);
         }
 
