@@ -213,7 +213,7 @@ fn apply_runs_only_reviewed_plan_and_removes_only_on_request() {
     write(&hosts, "f/links/db.toml", link("db", port));
     write(&hosts, "f/cluster.toml", "[settings]\nflow_wait_seconds = 90\n");
     let job = "[workload]\nname = \"job\"\nrun = \"/bin/sleep 600\"\non = \"fra-1\"\n[secret_env]\nA = \"password\"\n";
-    write(&hosts, "f/workloads/job.toml", job);
+    write(&hosts, "f/workloads/job.toml", job.replacen("on =", &format!("{}on =", own_user::key()), 1));
     let id = |line: &str| cli(&hosts, line).json["data"]["plan"].as_str().unwrap().to_owned();
     let reviewed = id("plan f");
     cli(&hosts, "apply f").failed(3, "NOT_CONFIRMED");

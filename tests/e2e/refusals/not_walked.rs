@@ -334,15 +334,7 @@ pub(crate) const NOT_WALKED: &[(&str, &[&str])] = &[
         "unsuitable_server_is_rejected_before_any_server_is_changed in tests/release/setup/refused.rs",
         &["HOST_NEEDS_ROOT", "HOST_OF_OTHER_CLUSTER", "HOST_PORT_BUSY", "HOST_UNFIT"],
     ),
-    (
-        "port_without_an_address_needs_an_answer_which_is_stored_and_exported in \
-         tests/release/projects/published_ports.rs",
-        &["HOST_PORT_UNDECIDED"],
-    ),
-    (
-        "image_that_a_host_once_pulled_is_looked_up_in_its_registry in tests/release/images/registry.rs",
-        &["IMAGE_NOT_CHECKED"],
-    ),
+    ("change_that_a_node_cannot_listen_for_fails_and_changes_nothing in tests/e2e/links.rs", &["LISTEN_FAILED"]),
     ("one_server_grows_to_three_without_a_restart_of_its_workload in tests/release/setup.rs", &["HOST_PORT_CLOSED"]),
     ("rejects_unsuitable_host_with_reason in src/cli/setup/plan/tests.rs", &["HOST_NAME_TAKEN"]),
     (
