@@ -94,7 +94,9 @@ impl PreparerHandler {
                 let placed = view.placements.iter().filter(|(_, placement)| placement.spare.is_none());
                 let removing = self.driver.remove_lasting(placed.map(|(name, _)| name.clone()).collect_set());
                 let cleaning = self.driver.clean_up(images, originals);
-                let hosted = view.preparations.keys().cloned().chain(self.workloads.replicas.running()).collect_set();
+                let current = view.preparations.iter().filter(|(_, preparation)| !preparation.is_former_host);
+                let hosted =
+                    current.map(|(name, _)| name.clone()).chain(self.workloads.replicas.running()).collect_set();
                 let unblocking = self.driver.engine().foreign().map(|engine| engine.release_others(hosted));
                 // Containers are removed before the images that they use.
                 let cleaning = async move {

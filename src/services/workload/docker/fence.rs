@@ -88,6 +88,15 @@ pub(crate) fn original_groups(data: &Path, workload: &Name) -> Result<Vec<PathBu
     Originals::in_directory(&data.join(DIRECTORY)).groups(workload).map_err(|error| error.to_string())
 }
 
+/// Like [`original_groups`], for all workloads on this host.
+pub(crate) fn all_original_groups(data: &Path) -> Result<Vec<PathBuf>, String> {
+    let mut groups = Vec::new();
+    for workload in Originals::in_directory(&data.join(DIRECTORY)).workloads() {
+        groups.extend(original_groups(data, &workload)?);
+    }
+    Ok(groups)
+}
+
 /// Returns a reason and a hint if the host cannot fence containers.
 #[doc(hidden)]
 pub fn obstacle(is_root: bool, has_cgroups: bool, kernel: &str) -> Option<(String, &'static str)> {

@@ -19,7 +19,7 @@ use tokio::task::spawn_blocking;
 use super::{Shared, SystemEngine};
 use crate::workload::docker::{
     client::escaped,
-    fence::original_groups,
+    fence::{all_original_groups, original_groups},
     inspect::{self, NETWORKS, items, text},
     mounts::users::is_live,
     project::{
@@ -60,14 +60,16 @@ impl Shared {
         // A rediscovered replica does not know the adopted containers, but the names of their cgroups contain their IDs.
         let node = self.mounts.parent().map_or_default(PathBuf::from);
         let workload = plan.workload.clone();
-        let groups = spawn_blocking(move || original_groups(&node, &workload)).await.map_err(|lost| lost.to_string());
-        let groups = groups.flatten().map_err(EngineError::unavailable)?;
+        let read = move || Ok::<_, String>((original_groups(&node, &workload)?, all_original_groups(&node)?));
+        let read = spawn_blocking(read).await.map_err(|lost| lost.to_string());
+        let (groups, all_groups) = read.flatten().map_err(EngineError::unavailable)?;
+        let has_group = |groups: &[PathBuf], id: &str| groups.iter().any(|group| group.to_string_lossy().contains(id));
         let is_adopted = |id: &str| {
             let mut recorded = plan.original.iter().flat_map(|original| &original.containers);
-            recorded.any(|original| original.id == id)
-                || groups.iter().any(|group| group.to_string_lossy().contains(id))
+            recorded.any(|original| original.id == id) || has_group(&groups, id)
         };
         let mut containers = Containers::new(all, &self.names, plan, is_adopted);
+        containers.exempt_adopted(|id| has_group(&all_groups, id));
         containers.locate_bound_volumes(&self.client).await;
         Ok(containers.writers())
     }

@@ -33,6 +33,8 @@ pub(crate) struct Containers<'a> {
     /// The data mounts of the workload's containers.
     owned: Vec<OwnedMount<'a>>,
     others: Vec<&'a Value>,
+    /// The IDs of the containers that other workloads have adopted. Such a container has no label that shows it.
+    adopted_elsewhere: BTreeSet<&'a str>,
     /// The host paths of volumes that are bound to a path. Such volumes can share files under different names.
     bound: BTreeMap<&'a str, PathBuf>,
 }
@@ -61,7 +63,8 @@ impl<'a> Containers<'a> {
         plan: &ContainerPlan,
         is_adopted: impl Fn(&str) -> bool,
     ) -> Self {
-        let mut containers = Self { owned: Vec::new(), others: Vec::new(), bound: BTreeMap::new() };
+        let mut containers =
+            Self { owned: Vec::new(), others: Vec::new(), adopted_elsewhere: BTreeSet::new(), bound: BTreeMap::new() };
         for listed in all {
             let is_created = label(listed, OWNER) == names.owner() && label(listed, WORKLOAD) == plan.workload.as_str();
             if is_created || is_adopted(text(&listed["Id"])) {
@@ -71,6 +74,12 @@ impl<'a> Containers<'a> {
             }
         }
         containers
+    }
+
+    /// Marks the containers of other workloads. `is_adopted` tells whether any workload has adopted this ID.
+    pub(crate) fn exempt_adopted(&mut self, is_adopted: impl Fn(&str) -> bool) {
+        let ids = self.others.iter().map(|listed| text(&listed["Id"]));
+        self.adopted_elsewhere.extend(ids.filter(|id| is_adopted(id)));
     }
 
     fn add_owner(&mut self, owner: &'a Value, plan: &ContainerPlan) {
@@ -122,6 +131,7 @@ impl<'a> Containers<'a> {
     pub(crate) fn writers(&self) -> Vec<DataWriter<'a>> {
         let mut writers = Vec::new();
         for listed in self.others.iter().copied() {
+            let is_of_workload = self.adopted_elsewhere.contains(text(&listed["Id"]));
             let mut is_writer = false;
             let mut is_duplicate = false;
             let mut has_running_owner = false;
@@ -131,7 +141,7 @@ impl<'a> Containers<'a> {
                     let name = text(&mount["Name"]);
                     let is_same = path == data || (!name.is_empty() && owned.mount["Name"] == name);
                     is_writer |= is_same || path.starts_with(&data);
-                    if is_same && owned.could_be_duplicated_by(listed) {
+                    if is_same && !is_of_workload && owned.could_be_duplicated_by(listed) {
                         is_duplicate = true;
                         has_running_owner |= !is_stopped(owned.owner);
                     }
@@ -153,8 +163,17 @@ impl OwnedMount<'_> {
     fn could_be_duplicated_by(&self, other: &Value) -> bool {
         let command = text(&other["Command"]);
         let is_exempt = label(other, COMPOSE_RUN) == "True" || !label(other, OWNER).is_empty();
-        self.is_exclusive && !is_exempt && !command.is_empty() && self.owner["Command"] == command
+        let is_same_program = !command.is_empty()
+            && self.owner["Command"] == command
+            && (!is_generic(command) || self.owner["ImageID"] == other["ImageID"]);
+        self.is_exclusive && !is_exempt && is_same_program
     }
+}
+
+/// Whether unrelated images share this command. For example, every image that is built on s6-overlay runs `/init`.
+fn is_generic(command: &str) -> bool {
+    let program = command.rsplit('/').next().unwrap_or(command);
+    !command.contains(' ') && (program == "init" || program.contains("entrypoint"))
 }
 
 #[cfg(test)]
@@ -183,6 +202,8 @@ mod tests {
                 "plain" => listed["Labels"] = json!({}),
                 "stopped" => listed["State"] = json!("exited"),
                 "backup" => listed["Command"] = json!("tar"),
+                "s6" => listed["Command"] = json!("/init"),
+                "rebuilt" => listed["ImageID"] = json!("sha256:other"),
                 "reader" => listed["Mounts"][0]["RW"] = json!(false),
                 "bound" => listed["Mounts"] = json!([{ "Name": "bound", "Source": "/volumes/bound" }]),
                 path if path.starts_with('/') => listed["Mounts"] = json!([{ "Source": path }]),
@@ -204,6 +225,10 @@ mod tests {
             ("own", "bound", killed),
             ("adopted", "copy", killed),
             ("own stopped", "copy", Some((ForeignRole::Duplicate, false))),
+            ("own", "rebuilt", killed),
+            ("own s6", "s6", killed),
+            ("own s6", "s6 rebuilt", reported),
+            ("own", "elsewhere", reported),
             ("own", "backup", reported),
             ("own", "run", reported),
             ("own", "blog", reported),
@@ -220,6 +245,7 @@ mod tests {
                 vec![Mount { service: "db".to_owned(), target: "/data".to_owned(), ..Mount::default() }];
             let all = [listed(owner), listed(other)];
             let mut containers = Containers::new(&all, &Names::new("owner".to_owned()), &plan, |id| id == "adopted");
+            containers.exempt_adopted(|id| id == "elsewhere");
             containers.bound.insert("bound", "/volumes/data".into());
             let found = containers.writers().first().map(|writer| (writer.role, writer.has_running_owner));
             assert_eq!(found, expected, "{other} next to {owner}");
