@@ -1,6 +1,9 @@
 //! Lists the prerequisites for `apply` on a new cluster that a fleet's files cannot contain.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    path::Path,
+};
 
 use postroad_api::types::{WorkloadSpec, comparison::Origin};
 use postroad_cluster::{
@@ -12,6 +15,7 @@ use postroad_cluster::{
     },
 };
 use postroad_core::collect::Collect as _;
+use postroad_host::output::shell::quoted_path;
 use serde_json::{Value, json};
 
 use super::{cluster::Cluster, forms::CLUSTER_FILE};
@@ -63,6 +67,7 @@ impl Prerequisites {
         for (name, workload) in &current.workloads {
             needs.workload(name, &workload.spec);
             if let Some(Project { files, origin }) = projects.get(name) {
+                let variables_note = files.first().and_then(|first| variables_note(name, first, origin));
                 let files = files
                     .iter()
                     .map(|file| if file.starts_with('/') { file.clone() } else { format!("workloads/{file}") });
@@ -73,12 +78,7 @@ impl Prerequisites {
                 needs.notes.extend(
                     (!profiles.is_empty()).then(|| format!("{name} needs COMPOSE_PROFILES={profiles} in its .env")),
                 );
-                for file in origin.variables.iter().flat_map(|variables| &variables.files) {
-                    needs.notes.insert(format!(
-                        "{name} reads {file} instead of .env. Add it first, with: postroad workload apply FILE \
-                         --variables {file}"
-                    ));
-                }
+                needs.notes.extend(variables_note);
                 if !origin.follows_start_first {
                     needs.notes.insert(format!(
                         "{name} ignores any start-first in its Compose files, but would follow it on a new cluster"
@@ -154,4 +154,23 @@ impl Prerequisites {
     pub(super) fn json(&self) -> Value {
         self.parts().into_iter().map(|(key, _, lines)| (key, json!(lines))).collect()
     }
+}
+
+/// Says how to add a project that does not read `.env`. `compose` is its first Compose file, as the workload's file
+/// names it.
+fn variables_note(name: &Name, compose: &str, origin: &Origin) -> Option<String> {
+    let files = &origin.variables.as_ref()?.files;
+    if files.is_empty() {
+        return None;
+    }
+    let compose = Path::new("workloads").join(compose);
+    let mut flags = Vec::new();
+    for file in files {
+        flags.push(format!("--variables {}", quoted_path(&compose.with_file_name("").join(file))));
+    }
+    Some(format!(
+        "{name} does not read .env. Add it first, from this directory: postroad workload apply workloads/{name}.toml \
+         --build {}",
+        flags.join(" ")
+    ))
 }

@@ -3,8 +3,8 @@
 use std::{collections::BTreeSet, path::Path};
 
 use postroad_api::{
-    Failure,
-    types::{Description, EngineHost, Workload},
+    Failure, endpoint,
+    types::{Description, EngineHost, Workload, WorkloadSet},
 };
 use postroad_client::{
     Client,
@@ -118,6 +118,9 @@ pub(super) fn resolve(
     if let Some(choice) = &choice {
         choice.make_for_process(context, draft)?;
     }
+    if before.is_none() {
+        check_new_user(&client, draft)?;
+    }
     // Resolving the mounts consumes the description.
     let volume_options = draft.described.as_ref().map(outdated::volume_options);
     let written = draft.definition.clone();
@@ -170,6 +173,19 @@ fn report_kept_images(context: &Context, draft: &mut Draft) {
     draft.done.fields.insert("kept_images".to_owned(), json!(kept));
     if context.global.json {
         draft.warnings.extend(kept.into_iter().map(|kept| kept.message));
+    }
+}
+
+/// Fails if the cluster would reject a new process because it has no user. The command must not create anything else
+/// first. Other errors are left to the addition, because they may be about things that the command has yet to create.
+fn check_new_user(client: &Client, draft: &Draft) -> Result<(), Failure> {
+    if !draft.spec.template().program.inherits_user() {
+        return Ok(());
+    }
+    let body = WorkloadSet { spec: draft.spec.clone(), changed: 0, definition_base64: None };
+    match client.send(endpoint::WORKLOAD_REHEARSE.with(&draft.name, &body)) {
+        Err(failure) if failure.code == "WORKLOAD_INVALID" => Err(failure),
+        _ => Ok(()),
     }
 }
 

@@ -11,6 +11,7 @@ use postroad_cluster::{
     workload::{
         Mode,
         container::{PinnedImage, original::Original},
+        limits::STOP_TIMEOUT_SECONDS,
         record::FailoverSpeed,
     },
 };
@@ -185,12 +186,20 @@ impl Draft {
     pub(super) fn inherit(&mut self, workload: &Workload) {
         let present = &workload.spec;
         // `export` writes root as the user of a process that has none.
+        let may_be_root = workload.status.as_ref().is_some_and(|status| {
+            status.is_root_by_default || status.candidates.iter().all(|candidate| !candidate.is_reporting)
+        });
         let is_same_user = match self.spec.process.user.as_deref() {
             None => self.spec.containers.is_none(),
-            Some(user) => user == "root" && workload.status.as_ref().is_some_and(|status| status.is_root_by_default),
+            Some(user) => user == "root" && present.process.user.is_none() && may_be_root,
         };
         if is_same_user {
             self.spec.process.user.clone_from(&present.process.user);
+        }
+        // A file that spells out the timeout which applies anyway changes nothing.
+        let default_stop_timeout = workload.default_stop_timeout_seconds.unwrap_or(STOP_TIMEOUT_SECONDS);
+        if present.stop_timeout_seconds.is_none() && self.spec.stop_timeout_seconds == Some(default_stop_timeout) {
+            self.spec.stop_timeout_seconds = None;
         }
         for used in &mut self.spec.secrets {
             let known = present.secrets.iter().find(|known| known.name == used.name && known.target == used.target);

@@ -198,9 +198,13 @@ impl Draft {
             Ok(None) => "its registry does not have that image",
             Err(failure) if jobs::is_too_old(&failure) => "a node is too old to check its registry",
             Err(failure) if failure.code == "IMAGE_NOT_PINNED" => {
+                // Services and deploy keys recognize an image by its repository as the user wrote it.
+                let tagged = reference.rsplit_once(':').filter(|(_, tag)| !tag.contains('/'));
+                let repository = tagged.map_or(reference.as_str(), |(repository, _)| repository);
+                let digest = upstream.rsplit('@').next().unwrap_or_default();
                 let hint = format!(
                     "Try again when {node} can use the registry. To deploy the image that {node} already has, name it \
-                     {upstream}, or set pull_policy: never in the Compose file"
+                     {repository}@{digest}, or set pull_policy: never in the Compose file"
                 );
                 return Err(Failure::failed("IMAGE_NOT_CHECKED", failure.message).hint(printable(&hint)));
             }

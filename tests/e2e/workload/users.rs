@@ -30,6 +30,10 @@ fn process_on_a_root_node_needs_a_user_and_keeps_it() {
     assert_rejected("workload add job --run '/bin/sleep 600'");
     assert_rejected("workload add job --run '/bin/sleep 600' --on ams-1");
     assert_rejected("workload apply job.toml --yes");
+    fs::create_dir_all(hosts.path("fleet/workloads")).unwrap();
+    fs::write(hosts.path("fleet/workloads/job.toml"), file).unwrap();
+    let planned = run(&hosts, "plan fleet");
+    assert!(planned["error"].to_string().contains("has no user"), "a fleet should fail before any change: {planned}");
 
     let added = run(&hosts, "workload add job --run '/bin/sleep 600' --on ams-1 --prove-after 0 --user nobody");
     assert_eq!(added["data"]["outcome"], "done", "{added}");

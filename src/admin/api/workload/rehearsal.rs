@@ -19,9 +19,12 @@ impl ApiState {
     pub(super) async fn workload_rehearse(&self, call: &ApiRequest) -> ApiResult {
         let wanted = call.read(endpoint::WORKLOAD_REHEARSE)?;
         let (state, warnings) = self.state().await?;
-        let (name, _) = find(&state, &call.parameter)?;
         let spec = Box::new(to_stored_spec(&state, wanted.spec)?);
-        self.check_user(&state, name, &spec).await?;
+        // This check also covers a workload that does not exist yet, so that a command can run it before other changes.
+        if let Ok(name) = call.parameter.parse() {
+            self.check_user(&state, &name, &spec).await?;
+        }
+        let (name, _) = find(&state, &call.parameter)?;
         let changed = Some(Version(wanted.changed));
         let put = match &wanted.definition_base64 {
             None => WorkloadAction::Put { name: name.clone(), spec, changed },

@@ -71,7 +71,8 @@ impl VariableFiles {
                 chosen.describe()
             );
             let hint = format!(
-                "Unset {ENV_FILES} to keep {}. If the workload should use the other file from now on, add {}",
+                "Unset {ENV_FILES} to keep {}. If the workload should use the other file from now on, run workload \
+                 set or workload apply with {}",
                 kept.describe(),
                 flags(inherited)
             );
@@ -79,8 +80,8 @@ impl VariableFiles {
         }
         if let Some(missing) = kept.paths().iter().find(|path| !path.exists()) {
             let message = format!("the workload reads its variables from {}, which does not exist", missing.display());
-            let hint = "Put the file there, or name its new location with --variables FILE. If the shell provides all \
-                        variables, add --variables /dev/null";
+            let hint = "Put the file there, or give its new location to workload set or workload apply with \
+                        --variables FILE. If the shell provides all variables, use --variables /dev/null";
             return Err(rejection(&message, hint));
         }
         Ok(kept)
@@ -115,8 +116,11 @@ impl VariableFiles {
             better.describe(),
             self.describe()
         );
-        let hint =
-            format!("To keep them, add {}. If the new values are intended, add {}", better.flags(), self.flags());
+        let hint = format!(
+            "To keep them, run workload set or workload apply with {}. If the new values are intended, use {}",
+            better.flags(),
+            self.flags()
+        );
         rejection(&message, &hint)
     }
 
