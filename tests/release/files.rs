@@ -122,8 +122,9 @@ fn apply_recreates_projects_and_containers_on_new_fleet_and_data_survives_prune(
     write(&new, "fleet/workloads/shop/.env", "PASSWORD=another-value\n");
     let plan = cli(&new, "plan DIR/fleet");
     let gap = "! web has downtime, because it has no deploy.update_config.order: start-first";
+    let kept = "= db keeps its current image of web:1. To update it: postroad workload set shop --image web:1";
     assert_eq!(plan.exit, 6);
-    assert_eq!(plan.json["data"]["changes"][0]["lines"], json!(["~ web: environment.PASSWORD", gap]));
+    assert_eq!(plan.json["data"]["changes"][0]["lines"], json!(["~ web: environment.PASSWORD", kept, gap]));
     cli(&new, &format!("apply DIR/fleet --yes --plan {}", plan.json["data"]["plan"].as_str().unwrap())).done();
     assert_eq!(inside(&new, "web", "echo $PASSWORD").trim(), "another-value");
     write(&new, "fleet/workloads/shop/stack.yaml", &PROJECT.replace("data:/data", "data:/data:ro"));

@@ -211,7 +211,8 @@ fn second_new_project_with_same_port_or_volume_is_rejected() {
         }
         let applied = env.hosts.cli(0, &format!("apply {} --yes", env.hosts.path("shop").display()));
         assert_eq!(applied.json["error"]["code"], code, "{}\n{}", applied.json, applied.text);
-        assert_eq!(env.engine(0).run("docker ps --all --format '{{.Names}}' --filter name=web").trim(), "first-web-1");
+        let list = "docker ps --all --format '{{.Names}}' --filter label=com.docker.compose.service=web";
+        assert_eq!(env.engine(0).run(list).trim(), "first-web-1");
     }
 }
 
