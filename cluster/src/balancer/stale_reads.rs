@@ -13,7 +13,7 @@ pub struct StaleReads {
     nodes: BTreeMap<String, Staleness>,
 }
 
-/// The record of a node that was stale at the last check.
+/// The record of a node that was stale at the last check that could judge it.
 #[derive(Clone, Copy, Debug)]
 struct Staleness {
     checked: MonotonicTime,
@@ -31,10 +31,19 @@ impl StaleReads {
         grace: Duration,
     ) -> Vec<(String, ReadExclusion)> {
         let facts = balancer.facts(now);
+        let primary = balancer.routing.write.as_ref().ok();
         let earlier = mem::take(&mut self.nodes);
         let mut overdue = Vec::new();
         for node in balancer.listed.keys() {
-            let Some(why) = facts.staleness(node, balancer.routing.write.as_ref().ok()) else { continue };
+            let Some(why) = facts.staleness(node, primary) else {
+                // Failed probes do not show that the node has caught up, so they must not restart its timer.
+                if let Some(before) = earlier.get(node)
+                    && !facts.can_compare(node, primary)
+                {
+                    self.nodes.insert(node.clone(), *before);
+                }
+                continue;
+            };
             // The timer is paused and not reset, so that frequent short queries cannot keep a node's connections open.
             let is_paused = facts.healthy(node).is_ok_and(|answer| answer.sessions.delays_replay);
             let counted = match earlier.get(node) {

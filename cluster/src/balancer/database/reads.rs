@@ -175,6 +175,12 @@ impl<'a> ChoiceInput<'a> {
         Ok(())
     }
 
+    /// Whether both `node` and a primary respond to probes. Otherwise, nothing shows that the node is up to date.
+    pub(crate) fn can_compare(&self, node: &str, primary: Option<&Target>) -> bool {
+        let responds = |node: &str| self.healthy(node).is_ok() && !self.is_assumed(node);
+        responds(node) && primary.is_some_and(|primary| responds(&primary.node))
+    }
+
     /// Returns the evidence that a responding node serves outdated rows: it has stopped replicating, or its measured
     /// lag exceeds a limit. Unknown lag is no evidence.
     pub(crate) fn staleness(&self, node: &str, primary: Option<&Target>) -> Option<ReadExclusion> {

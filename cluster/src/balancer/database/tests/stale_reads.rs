@@ -87,3 +87,23 @@ fn reads_are_closed_after_a_minute_of_stopped_replication_or_measured_lag() {
         assert_eq!(closed_at(change), *expected, "{case}");
     }
 }
+
+#[test]
+fn missed_probes_do_not_restart_the_timer() {
+    for overloaded in [&["a"][..], &["b"], &["a", "b"]] {
+        let mut balancer = with(Settings::default(), &["a", "b"]);
+        let mut stale = StaleReads::default();
+        let closed = (0..300_u64).find(|second| {
+            let a = ProbeAnswer { replicas: Vec::new(), ..answer("a", Role::Primary, 2) };
+            for (node, response) in [("a", a), ("b", answer("b", Role::Secondary, 2))] {
+                let is_missed = overloaded.contains(&node) && second % 50 >= 30;
+                if !is_missed {
+                    probed(&mut balancer, second * 1_000, node, Ok(response));
+                }
+            }
+            on(&mut balancer, second * 1_000, Event::EvidenceExpired);
+            !stale.find_overdue(at(second * 1_000), &balancer, Duration::from_mins(1)).is_empty()
+        });
+        assert_eq!(closed, Some(60), "{overloaded:?}");
+    }
+}
