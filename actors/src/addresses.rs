@@ -211,6 +211,11 @@ pub(crate) fn sessions(registry: &ActorRegistry) -> Vec<Handle<Session>> {
     children(registry, SESSIONS)
 }
 
+/// Whether this node has a working session with any relay.
+pub(crate) fn has_relay_session(registry: &ActorRegistry) -> bool {
+    sessions(registry).iter().filter_map(Handle::published).any(|(session, _)| session.is_up())
+}
+
 /// The actor for another node.
 pub(crate) fn peer(registry: &ActorRegistry, peer: NodeId) -> Option<Handle<Peer>> {
     registry.find(&format!("{PEERS}/{}", peer_id(peer)))

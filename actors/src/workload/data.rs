@@ -2,12 +2,14 @@
 //!
 //! - `jobs`: calls the copier
 //! - `copy_check`: detects that a standby's copy was deleted
+//! - `rollback_check`: detects that the owner's disk was rolled back
 //! - `space_check`: detects that a promotion or a restore would be short of disk space
 //! - `start_check`: detects that a standby could not start the program
 //! - `writers`: freezes the processes that write the data for a copy, and waits for them to exit for a move
 
 mod copy_check;
 mod jobs;
+mod rollback_check;
 mod space_check;
 mod start_check;
 mod writers;

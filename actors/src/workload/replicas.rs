@@ -50,7 +50,7 @@ use postroad_runtime::locks::lock;
 
 pub(super) use self::{
     asked::RequestedEpoch,
-    custody::{Arrival, Custody, describe_error, desired_data},
+    custody::{Arrival, Custody, RollbackCheck, describe_error, desired_data},
     gate::added,
     notes::Notes,
     one_offs::{OneOffSpec, Purpose},

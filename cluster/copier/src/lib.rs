@@ -22,6 +22,7 @@
 //!   failure leaves either the old copy or the new one
 //! - `earlier`: the earlier copies that a host keeps
 //! - `restore`, `fetch`: restoring a copy over the owner's files
+//! - `rollback`: asking the standby whether the owner's disk was rolled back
 //! - `stage`: a copy on the same host, for a backup
 //! - `operation`, `wire`: the protocol between the two hosts
 //! - `record`, `index`: the metadata that a host stores next to the data
@@ -48,6 +49,7 @@ mod record;
 mod recovery;
 mod reserve;
 mod restore;
+mod rollback;
 mod room;
 mod roots;
 mod scan;
@@ -73,6 +75,7 @@ pub use self::{
     passes::Progress,
     record::{Finished, Generation, Record, Role},
     restore::{Restore, Source, undo_restore},
+    rollback::is_rolled_back,
     send::{Ending, Sending},
     site::{Site, check_copy, check_roots},
     stage::{Staging, stage},

@@ -20,6 +20,11 @@ use crate::{
     work::{Disk, Shared, Work},
 };
 
+/// The reason for rejecting an owner whose disk was rolled back. The owner recognizes this text, so it is part of the
+/// protocol and must not change.
+pub(crate) const OWNER_ROLLED_BACK: &str =
+    "the copy is newer than the owner's files, because the owner's disk was rolled back to an earlier state";
+
 /// Receives the copy that the owner offers, or serves the copy that it requests.
 pub(crate) async fn receive(
     work: &Work<'_>,
@@ -96,9 +101,7 @@ async fn reject_rolled_back_owner(
 }
 
 fn rolled_back_error() -> Error {
-    Error::Unsound(
-        "the copy is newer than the owner's files, because the owner's disk was rolled back to an earlier state".into(),
-    )
+    Error::Unsound(OWNER_ROLLED_BACK.into())
 }
 
 fn check_offer(offer: &Offer, state: &State, roots: &[String], platform: &str) -> Result<(), Error> {

@@ -74,7 +74,7 @@ impl SimData {
     }
 
     /// Rolls back the disk of a powered-off owner to its snapshot. The program is allowed to start on that data,
-    /// because nothing on the host can detect the rollback.
+    /// because only a reachable standby can detect the rollback.
     pub fn set_back(&self, host: Host) {
         let mut truth = self.truth();
         let machine = truth.machine(host);

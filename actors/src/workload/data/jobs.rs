@@ -19,7 +19,7 @@ use postroad_core::{collect::StableSort as _, level::Level, time::WallTime};
 use postroad_runtime::handle::Handle;
 use tokio::sync::{MappedMutexGuard, MutexGuard, oneshot};
 
-use super::writers::Writers;
+use super::{rollback_check::OwnedData, writers::Writers};
 use crate::{
     ports::{
         data::{DataHost, DataPurpose, DataRequest, OpenData},
@@ -27,7 +27,7 @@ use crate::{
     },
     workload::{
         Workloads,
-        replicas::{Arrival, Custody, describe_error, desired_data},
+        replicas::{Arrival, Custody, RollbackCheck, describe_error, desired_data},
     },
 };
 
@@ -183,6 +183,10 @@ impl JobRunner {
     /// Runs any job except sending a copy, and returns the resulting record. A job that needs a view but has none only
     /// reads the record.
     async fn call_copier(&self, site: &mut Site, job: Job, view: Option<&DataView>) -> Result<Option<Record>, Error> {
+        // A new owner starts with the files that the cluster chose.
+        if matches!(job, Job::CreateOwnerRecord { .. } | Job::TakeOver { .. }) {
+            self.custody.state().rollback_check = RollbackCheck::Passed;
+        }
         match (job, view) {
             (Job::CreateOwnerRecord { since }, Some(view)) => {
                 let data = self.open_data(view, DataPurpose::Inspect).await?;
@@ -198,7 +202,11 @@ impl JobRunner {
             }
             (Job::ConfirmOwner { term }, Some(view)) => {
                 let data = self.open_data(view, DataPurpose::Inspect).await?;
-                site.confirm(&data.files, term).await.map(Some)
+                let record = site.confirm(&data.files, term).await?;
+                let owned =
+                    OwnedData { workloads: &self.workloads, workload: &self.workload, host: &*self.host, site, view };
+                Box::pin(owned.reject_rollback(&self.custody)).await?;
+                Ok(Some(record))
             }
             (Job::StandBy { term, sent_for_move }, Some(view)) => {
                 let data = self.open_data(view, DataPurpose::Receive).await?;

@@ -40,6 +40,7 @@ pub(crate) struct CustodyState {
     pub(super) began_with_images: bool,
     /// The result of the latest check of the roots before a start.
     pub(super) root_check: RootCheck,
+    pub(crate) rollback_check: RollbackCheck,
     /// A copy on this standby whose files are gone, although the data record may still list it.
     pub(crate) missing_copy: Option<Generation>,
     /// Why this standby could not start the program.
@@ -80,6 +81,18 @@ pub(super) enum RootCheck {
     #[default]
     Passed,
     /// A root is missing, was replaced, or could not be read.
+    Failed,
+}
+
+/// The result of asking the standby whether this owner's disk was rolled back.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) enum RollbackCheck {
+    /// The standby has not been asked since the node started.
+    #[default]
+    Pending,
+    /// The standby has no newer copy, or could not be asked.
+    Passed,
+    /// The standby has a newer copy. This result stays until an operator chooses the files to continue with.
     Failed,
 }
 

@@ -10,6 +10,7 @@
 //! | `Barred` | The custodian has not read this host's record of the data. | the custodian has read it |
 //! | `Barred` | Another host owns the data, or the owner is in doubt or changing. | log and record say it is ours |
 //! | `Barred` | The data is missing or was replaced. | a check of the roots passes |
+//! | `Barred` | The disk may have been rolled back. | the standby or an operator accepts the files |
 //! | `Barred` | A restore has written only some of the files. | the restore is finished or undone |
 //! | `Held` | A move is reading its last copy, or a restore writes. | that job ends, even if it was aborted earlier |
 //! | `Open` | Otherwise, and always for a workload that has no [`Custody`]. | |

@@ -83,7 +83,7 @@ impl View<'_> {
             held.is_restored = restored.is_some();
         }
         if let Some(data) = &mut status.data
-            && self.is_set_back(name, record)
+            && (self.is_set_back(name, record) || data.loss().is_some_and(|loss| loss.reason == SET_BACK))
         {
             mark_set_back(data);
         }
@@ -229,10 +229,10 @@ impl View<'_> {
     }
 }
 
-/// Replaces the owner's error, which only says that its copy was rejected, with the actual cause. An error that
+/// Replaces the owner's error, which only says that its copy was rejected, with the actual cause. Any other error that
 /// prevents the owner from starting is kept.
 fn mark_set_back(data: &mut DataStatus) {
-    if data.loss().is_some() {
+    if data.loss().is_some_and(|loss| loss.reason != SET_BACK) {
         return;
     }
     let owner = data.owner.clone();

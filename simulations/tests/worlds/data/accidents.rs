@@ -34,7 +34,7 @@ fn copy_from_before_deletion_is_held_and_can_be_restored() {
 }
 
 #[test]
-fn rolled_back_owner_overwrites_nothing_until_operator_decides() {
+fn rolled_back_owner_starts_and_overwrites_nothing_until_operator_decides() {
     for chosen in [A, B] {
         run(move || async move {
             let mut shop = Shop::new(5_402).await;
@@ -43,10 +43,12 @@ fn rolled_back_owner_overwrites_nothing_until_operator_decides() {
             shop.check.note_accident(&shop.world, true);
             shop.world.crash(A);
             shop.world.data.set_back(host(A));
+            let starts = shop.world.data.starts(0).len();
             shop.world.start(A).await.unwrap();
             shop.until("the standby reports the rollback", 90, |shop| shop.archivist(B).set_back_since.is_some()).await;
             let newer = shop.world.data.image(host(B));
             shop.stays("the owner keeps failing", 45, |shop| shop.world.data.image(host(B)) == newer).await;
+            assert_eq!(shop.world.data.starts(starts).len(), 0, "the workload started on the older files");
 
             shop.order(DataOrder::Promote(shop.id(chosen))).await;
             assert_eq!(shop.failure().await, None);
@@ -60,6 +62,18 @@ fn rolled_back_owner_overwrites_nothing_until_operator_decides() {
             }
         });
     }
+}
+
+#[test]
+fn rebooted_owner_starts_although_its_standby_is_down() {
+    run(|| async {
+        let mut shop = Shop::new(5_404).await;
+        shop.world.crash(B);
+        shop.world.crash(A);
+        let starts = shop.world.data.starts(0).len();
+        shop.world.start(A).await.unwrap();
+        shop.until("the workload starts", 60, |shop| !shop.world.data.starts(starts).is_empty()).await;
+    });
 }
 
 #[test]

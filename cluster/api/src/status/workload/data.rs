@@ -256,8 +256,8 @@ impl DataStatus {
         self.troubles.iter().find(|fault| fault.node == node)
     }
 
-    /// Why the owner's data is considered lost. The owner then sends no copies, and starts no replica unless its disk
-    /// was only rolled back.
+    /// Why the owner's data is considered lost. The owner then sends no copies, and starts no replica unless it
+    /// could not ask the standby whether its disk was rolled back.
     #[must_use]
     pub fn loss(&self) -> Option<&TroubleStatus> {
         self.trouble_of(&self.owner).filter(|fault| matches!(fault.kind, DataFault::Lost | DataFault::Superseded))
