@@ -4,6 +4,7 @@
 //! With `--nocapture`, each case prints its longest interruption.
 
 mod certificates;
+mod dns;
 mod scripted;
 mod support;
 

@@ -1,4 +1,4 @@
-"""Test peers based on moq-net, the library behind moq-relay: `relay PORT CERTIFICATE KEY [--upstream URL]`,
+"""Test peers based on moq-net, the library behind moq-relay: `relay [HOST:]PORT CERTIFICATE KEY [--upstream URL]`,
 `crowd URL PREFIX`, `publish URL NAMESPACE`, `view URL NAMESPACE`.
 
 Each peer prints one line per event. An object contains its number. There are 20 objects per second, and 5 per group.
@@ -17,7 +17,7 @@ async def relay(port, certificate, key, *upstream):
     sessions = contextlib.AsyncExitStack()
     if upstream:
         await sessions.enter_async_context(connect(upstream[-1], subscribe=everything))
-    address = f"127.0.0.1:{port}"
+    address = port if ":" in port else f"127.0.0.1:{port}"
     async with moq.Server(address, tls_cert=[certificate], tls_key=[key], publish=everything, subscribe=everything) as server:
         print("ready")
         await server.serve()

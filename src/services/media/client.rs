@@ -37,7 +37,7 @@ use super::{
     peer::Peer,
     proxy::Proxy,
     registry::Registry,
-    wire::{Message, Setup, close, error, kind},
+    wire::{GoAway, Message, Setup, close, error, kind},
 };
 
 /// How long a client should wait before retrying a request that the balancer rejected.
@@ -111,6 +111,14 @@ impl Backend {
             _ = self.peer.go_away.wait() => sleep(ROUTING_DELAY).await,
             () = proxy.wait_until(|routing, _| !self.is_listed(routing)) => {}
         }
+    }
+
+    /// Waits until the balancer reaches the relay at another address, and then ends this session as a GOAWAY would.
+    pub(super) async fn follow_relay(&self, proxy: &Proxy) {
+        let address = self.peer.session.connection.remote_address();
+        proxy.addresses.wait_until(&self.server.address, |relay| relay.address != address).await;
+        // The relay may have sent its own GOAWAY.
+        let _ = self.peer.go_away.set(GoAway::default());
     }
 
     fn failure(&self) -> RequestError {

@@ -9,7 +9,7 @@ use postroad_cluster::{
     id::Name,
     media::{balancer::Observation, table::RelaySpec},
 };
-use postroad_host::system::dial::NO_ANSWER;
+use postroad_host::system::dial::{NO_ANSWER, resolve};
 use tokio::{
     sync::Semaphore,
     task::JoinSet,
@@ -33,6 +33,10 @@ const DIAL_INTERVAL: Duration = Duration::from_millis(250);
 
 /// How often the certificate of a relay with an open session is verified again. Each check costs the relay a handshake.
 const CERTIFICATE_INTERVAL: Duration = Duration::from_secs(10);
+
+/// How often the name of a relay with an open session is resolved again. Balancers can disagree for this long after a
+/// DNS change has reached them.
+const LOOKUP_INTERVAL: Duration = Duration::from_secs(5);
 
 /// A relay that sent GOAWAY is considered available again once a new session has lasted this long without another
 /// GOAWAY.
@@ -130,19 +134,22 @@ impl Monitor {
         sessions?.pop().ok_or_else(|| "the media table lists no drafts".to_owned())
     }
 
+    /// Makes this the address for all sessions with the relay.
+    fn set_address(&mut self, address: SocketAddr) {
+        let relay = Arc::new(ReachableRelay { address, handshakes: Semaphore::new(HANDSHAKES_MAX) });
+        self.last_address = Some(address);
+        self.address = Some(self.proxy.addresses.insert(self.server.address.clone(), relay));
+    }
+
     async fn watch_session(&mut self, session: Arc<Session>) {
-        let address = Arc::new(ReachableRelay {
-            address: session.connection.remote_address(),
-            handshakes: Semaphore::new(HANDSHAKES_MAX),
-        });
-        self.last_address = Some(address.address);
-        self.address = Some(self.proxy.addresses.insert(self.server.address.clone(), address));
+        self.set_address(session.connection.remote_address());
         let peer = Arc::clone(self.peer.insert(Peer::new(session)));
         let traffic = Arc::clone(&self.proxy.balancer.traffic);
         let expired = async {
             sleep(peer.go_away.wait().await.timeout.clamp(GOAWAY_DURATION_BOUNDS.0, GOAWAY_DURATION_BOUNDS.1)).await;
         };
         let rejected = certificate_rejected(Arc::clone(&self.proxy), self.server.clone(), &peer.session);
+        let moved = Box::pin(new_address(Arc::clone(&self.proxy), self.server.clone(), &peer.session));
         tokio::select! {
             biased;
             () = self.listen(&peer) => {}
@@ -150,6 +157,11 @@ impl Monitor {
             () = expired => peer.session.close(close::NO_ERROR, ""),
             // The next dial fails too, and reports the reason.
             () = rejected => peer.session.close(close::NO_ERROR, ""),
+            address = moved => {
+                tracing::info!(relay = %self.relay, %address, "media relay has a new address");
+                self.set_address(address);
+                peer.session.close(close::NO_ERROR, "");
+            }
         }
     }
 
@@ -193,6 +205,26 @@ async fn certificate_rejected(proxy: Arc<Proxy>, relay: RelaySpec, session: &Ses
         sleep(CERTIFICATE_INTERVAL).await;
         if proxy.own_dialer.rejects_certificate(request, session.connection.remote_address()).await {
             return;
+        }
+    }
+}
+
+/// Waits until the relay's name no longer resolves to the session's address, and returns the new address. The relay
+/// must respond there, so that a wrong DNS record does not interrupt any client.
+async fn new_address(proxy: Arc<Proxy>, relay: RelaySpec, session: &Session) -> SocketAddr {
+    let setup = &Setup { solicits: true, ..Setup::default() };
+    let draft = session.draft;
+    let request = Dial { relay: &relay, known_address: None, draft, setup, ping_interval: PING_INTERVAL };
+    let current = session.connection.remote_address();
+    loop {
+        sleep(LOOKUP_INTERVAL).await;
+        let has_changed = resolve(&relay.address).await.is_ok_and(|addresses| !addresses.contains(&current));
+        if has_changed && let Ok(probe) = proxy.own_dialer.dial(request).await {
+            probe.close(close::NO_ERROR, "");
+            let address = probe.connection.remote_address();
+            if address != current {
+                return address;
+            }
         }
     }
 }

@@ -32,6 +32,13 @@ impl<K: Clone + Ord, V> Registry<K, V> {
         self.0.borrow().get(key)?.last().cloned()
     }
 
+    /// Waits until the key has a value for which `holds` is true.
+    pub(super) async fn wait_until(&self, key: &K, holds: impl Fn(&V) -> bool) {
+        let mut changes = self.0.subscribe();
+        // `self` holds the sender, so this cannot fail.
+        let _ = changes.wait_for(|all| all.get(key).and_then(|values| values.last()).is_some_and(|v| holds(v))).await;
+    }
+
     /// Like `get`, but waits briefly if the key is not there yet.
     pub(super) async fn wait_for(&self, key: &K) -> Option<Arc<V>> {
         let mut changes = self.0.subscribe();

@@ -102,7 +102,8 @@ impl Drop for Closing<'_> {
     }
 }
 
-/// Serves a relay session until it is unused, or until the relay has left the table and has had time to hand over.
+/// Serves a relay session until it is unused, or until the relay has left the table or its address and has had time to
+/// hand over.
 async fn serve_backend(client: Arc<Client>, backend: Backend) {
     let peer = &backend.peer;
     let proxy = Arc::clone(&client.proxy);
@@ -125,9 +126,14 @@ async fn serve_backend(client: Arc<Client>, backend: Backend) {
             }
         }
     };
+    let moved = async {
+        backend.follow_relay(&proxy).await;
+        sleep(OVERLAP_MAX).await;
+    };
     tokio::select! {
         biased;
         () = used => {}
+        () = moved => {}
         () = listed => {}
         () = peer.serve(&proxy.balancer.traffic, move |request, stream| {
             publisher::serve(client, own_backend, request, stream)

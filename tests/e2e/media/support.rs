@@ -143,16 +143,24 @@ impl MediaSite {
 
     /// Runs Postroad on a host that trusts the certificate.
     pub(crate) fn run(&self, host: usize, line: &str) -> Process {
+        Process::start("balancer", self.command(host, line))
+    }
+
+    fn command(&self, host: usize, line: &str) -> Command {
         let mut command = self.hosts.command(host, &line.split(' ').collect::<Vec<_>>());
         command.env("SSL_CERT_FILE", self.file("certificate")).env("TMPDIR", self.file(""));
-        Process::start("balancer", command)
+        command
     }
 
     /// Starts a standalone balancer.
     pub(crate) fn start_balancer(&self) -> Process {
+        Process::start("balancer", self.balancer_command())
+    }
+
+    pub(crate) fn balancer_command(&self) -> Command {
         let [table, certificate, key] = ["table.toml", "certificate", "key"].map(|name| self.file(name));
         let ports = format!("--listen 127.0.0.1:{} --admin 127.0.0.1:{}", self.port, self.admin);
-        self.run(0, &format!("balancer media --table {table} --certificate {certificate} --key {key} {ports}"))
+        self.command(0, &format!("balancer media --table {table} --certificate {certificate} --key {key} {ports}"))
     }
 
     /// Writes a new table, starts a standalone balancer, and waits until it has found both relays.
