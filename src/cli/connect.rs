@@ -23,7 +23,10 @@ use rustix::net::{Shutdown, shutdown};
 use serde_json::{Value, json};
 use tokio::time::timeout;
 
-use super::{Context, deploy_key};
+use super::{
+    Context,
+    deploy_key::{self, revocation::Authorization},
+};
 
 /// The console is on this host, so it responds immediately or not at all.
 const CONSOLE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -82,7 +85,16 @@ impl Command {
     fn api(&self, context: &Context) -> Result<(OwnedFd, Value), Failure> {
         let key =
             self.key.clone().map(|name| DeployKey { name, workloads: self.workload.iter().cloned().collect_set() });
+        let authorization = key.as_ref().map(Authorization::check).transpose()?;
         let stream = api(context, key.as_ref())?;
+        if let Some(authorization) = authorization {
+            let node = stream.try_clone().map_err(|error| Failure::unreachable(format!("connection lost: {error}")))?;
+            thread::spawn(move || {
+                authorization.wait_for_revocation();
+                // The node may have closed the connection already.
+                let _ = shutdown(&node, Shutdown::Both);
+            });
+        }
         let contact = contact(context)?;
         Ok((stream.into(), json!({ "contact": contact })))
     }

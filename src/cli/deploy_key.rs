@@ -6,6 +6,7 @@ mod lines;
 mod own_keys;
 mod public_key;
 mod report;
+pub(super) mod revocation;
 pub(super) mod shared;
 
 use std::{fmt::Display, path::PathBuf};
@@ -33,9 +34,8 @@ const RESPONSE_BYTES_MAX: usize = 64 << 10;
                         --install and --revoke edit ~/.ssh/authorized_keys for every SSH login in the context. With \
                         root access, --revoke also removes the key from the hosts' other accounts. The command fails \
                         if a host could not be updated, or if the context is missing a control node. --revoke warns \
-                        about any other host or account that it could not check. After --revoke, close the key's \
-                        open SSH connections yourself. Without either flag, the command prints the authorized_keys \
-                        line.\n\n\
+                        about any other host or account that it could not check. Without either flag, the command \
+                        prints the authorized_keys line.\n\n\
                         The key can deploy new versions of these workloads' images, follow a rollout, roll back and \
                         read logs. The images that it deploys have access to the workloads' secrets and data, so \
                         the key's holder can read those too.")]

@@ -353,8 +353,17 @@ fn start(mut command: Command) -> io::Result<(UnixStream, UnixStream, Child)> {
     Ok((stream, errors, command.stdin(theirs.try_clone()?).stdout(theirs).stderr(stderr).spawn()?))
 }
 
-/// Logs in, and retries with a password if sudo on the host requires one.
+/// Logs in, and retries on a new SSH connection if the host's keys have changed since the shared connection was opened.
 async fn dial(target: &Target, words: &[&str], index: usize) -> Result<(UnixStream, Login), Failure> {
+    match dial_with_sudo(target, words, index).await {
+        Err(failure) if failure.code == "SSH_LOGIN_OUTDATED" => target.retire_shared_connection()?,
+        dialled => return dialled,
+    }
+    dial_with_sudo(target, words, index).await
+}
+
+/// Logs in, and retries with a password if sudo on the host requires one.
+async fn dial_with_sudo(target: &Target, words: &[&str], index: usize) -> Result<(UnixStream, Login), Failure> {
     let launch = sudo::launch(target, words);
     match log_in(target, &launch, index).await? {
         LoginAttempt::Greeted(stream, login) => return Ok((stream, login)),

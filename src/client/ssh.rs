@@ -251,6 +251,14 @@ impl Target {
         Ok(output.status.code() != Some(SSH_FAILED) || may_have_reached_host(&self.host_name()?, &error_output))
     }
 
+    /// Makes the next command log in again. Commands that are using the shared connection continue.
+    pub(crate) fn retire_shared_connection(&self) -> Result<(), Failure> {
+        let mut command = Command::new("ssh");
+        command.args(["-O", "stop"]).args(&self.connection()?.options).args(self.destination());
+        // The exit status does not matter, because ssh fails only if there is no shared connection.
+        command.stdin(Stdio::null()).output().map(drop).map_err(|error| self.not_started(&error))
+    }
+
     /// Returns an error if ssh failed to connect or lost the connection. Any other exit status belongs to the command.
     pub fn lost(&self, status: ExitStatus, stderr: &[u8]) -> Option<Failure> {
         (!self.is_this_host() && status.code() == Some(SSH_FAILED)).then(|| {

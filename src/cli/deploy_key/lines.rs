@@ -1,5 +1,6 @@
 //! Finds and edits a key's lines in `authorized_keys`. All other lines are preserved byte for byte.
 
+use postroad_api::types::deploy_key::DeployKey;
 use postroad_cluster::id::Name;
 
 use super::shared::SharedKey;
@@ -108,6 +109,23 @@ fn deploy_key(line: &str) -> Option<SharedKey> {
     let key = format!("{} {}", fields.next()?, fields.next()?);
     let line = Grant { name: &name, workloads: &workloads }.line_with_options(&key, &limits);
     (only_limits && !workloads.is_empty()).then_some(SharedKey { key, name, workloads, line })
+}
+
+/// Returns the lines whose forced command has this key's name and workloads.
+pub(super) fn granting(content: &[u8], key: &DeployKey) -> Vec<String> {
+    let grants = |command: &str| {
+        let words: Vec<&str> = command.split([' ', '"', '=']).collect();
+        let has = |flag: &str, name: &Name| words.windows(2).any(|pair| pair == [flag, name.as_str()]);
+        has("--key", &key.name) && key.workloads.iter().all(|workload| has("--workload", workload))
+    };
+    let mut found = Vec::new();
+    for line in String::from_utf8_lossy(content).lines().filter(|line| !is_comment(line)) {
+        let (options, _) = split_options(line.trim_start_matches(BLANKS)).unwrap_or_default();
+        if options.into_iter().any(|option| is_deploy_command(option) && grants(option)) {
+            found.push(line.to_owned());
+        }
+    }
+    found
 }
 
 fn is_comment(line: &str) -> bool {
@@ -219,6 +237,20 @@ mod tests {
         ] {
             let found = deploy_keys(expand(text).as_bytes()).pop().map(|key| key.line);
             assert_eq!(found, expected.map(expand), "{text:?}");
+        }
+    }
+
+    #[test]
+    fn only_lines_with_the_same_name_and_workloads_grant_a_connection() {
+        let key = DeployKey { name: "ci".parse().unwrap(), workloads: ["shop".parse().unwrap()].into() };
+        for (text, expected) in [
+            ("restrict,<new> <key> ci", 1),
+            ("<new> <key>\nfrom=\"a\",<new> ssh-ed25519 T1A=", 2),
+            ("restrict,<old> <key> ci", 0),
+            ("command=\"postroad connect --key other --workload shop\" <key>", 0),
+            ("#<new> <key>\n<key>", 0),
+        ] {
+            assert_eq!(granting(expand(text).as_bytes(), &key).len(), expected, "{text:?}");
         }
     }
 

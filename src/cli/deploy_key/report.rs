@@ -111,8 +111,6 @@ impl Report {
             output.human.push_str("\nThe key may still work. Fix the errors and run the command again.");
         } else if self.hosts.iter().all(|host| host.result == Ok(Outcome::Absent)) {
             output.warnings.push("the key was not found on any host. Check that this is the right file".to_owned());
-        } else {
-            output.human.push_str("\nExisting SSH connections that use this key stay open until you close them.");
         }
         output
     }

@@ -342,6 +342,7 @@ pub(crate) const NOT_WALKED: &[(&str, &[&str])] = &[
         &["CONTEXT_MIXED", "CONTEXT_UNKNOWN", "HOST_NOT_IN_CONTEXT"],
     ),
     ("host_command_runs_on_selected_host in tests/e2e/remote.rs", &["HOST_FORCES_COMMAND"]),
+    ("revocation_applies_to_open_connections in tests/release/setup/deploy_key.rs", &["SSH_LOGIN_OUTDATED"]),
     ("its way out is a key of the configuration, which the console's tests set", &["CONSOLE_OFF"]),
     ("av38_commands_are_exposed_as_mcp_tools in tests/e2e/mcp.rs", &["NO_ENGINE"]),
     ("jobs_and_results_are_bounded in src/admin/api/jobs/table.rs", &["HOST_BUSY"]),

@@ -91,3 +91,32 @@ fn a_deploy_key_deploys_images_and_changes_nothing_else() {
         assert!(ended.errors.contains("Permission denied"), "{user}: {ended:?}");
     }
 }
+
+#[test]
+fn revocation_applies_to_open_connections() {
+    let Some(datacenter) = Datacenter::start(1) else { return };
+    datacenter.run(
+        LAPTOP,
+        &format!(
+            r#"postroad setup harbour root@ams-1 {UNATTENDED}
+            postroad workload add shop --run '/bin/sleep 9999' --user root --on ams-1 --prove-after 0 --yes
+            mkdir -p shop; mkdir -m 700 ci-bin ci-run
+            printf '#!/bin/sh\nexec /usr/bin/ssh -F none -i ~/ci -o IdentitiesOnly=yes "$@"\n' >ci-bin/ssh; chmod +x ci-bin/ssh
+            for key in ci next; do ssh-keygen -q -t ed25519 -N '' -f $key; done
+            postroad --context admin@ams-1 deploy-key ci.pub --workload shop --install"#
+        ),
+    );
+    let show = format!("{AS_CI}; postroad workload show shop");
+    datacenter.run(LAPTOP, &show);
+    // The next key has the same name and workloads. Installing it does not disturb the first key.
+    datacenter.run(LAPTOP, "postroad --context admin@ams-1 deploy-key next.pub --workload shop --install");
+    datacenter.run(LAPTOP, &show);
+    let idle = "sleep 1000 | ssh admin@ams-1 postroad connect | { cat >~/greeting; touch ~/closed; }";
+    datacenter.run(LAPTOP, &format!("{AS_CI}; ({idle}) </dev/null >/dev/null 2>&1 &"));
+    datacenter.until(LAPTOP, "cat greeting || true", |text| text.contains("contact"));
+
+    datacenter.run(LAPTOP, "postroad --context admin@ams-1 deploy-key ci.pub --revoke");
+    let ended = datacenter.attempt(LAPTOP, &show);
+    assert!(ended.errors.contains("Permission denied"), "{ended:?}");
+    datacenter.until(LAPTOP, "ls", |names| names.contains("closed"));
+}
