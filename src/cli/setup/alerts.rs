@@ -22,7 +22,7 @@ use postroad_host::output::{
 use serde_json::{Value, json};
 
 use super::{
-    configuration::{Configuration, PATH},
+    configuration::Configuration,
     fitness::unsuitable_host,
     inputs::{InspectedHost, Roster},
     program::Program,
@@ -67,12 +67,6 @@ pub(in crate::cli) fn set(context: &Context, file: Option<&Path>) -> Result<Outp
             print_progress(&format!("{node}: writing the configuration and reloading the node"));
             written.push(configure(&host, &settings)?);
             is_configured = true;
-            if host.facts.has("configuration-public") {
-                warnings.push(format!(
-                    "every user on {node} can read the alert URLs. To prevent that, make sure that the node's user or \
-                     group owns the file, and run there: chmod o-r {PATH}"
-                ));
-            }
             if !roster.nodes.iter().any(|enrolled| enrolled.name == node && enrolled.is_promoted) {
                 return Ok(Vec::new());
             }

@@ -101,7 +101,6 @@ done
 has restic && fact restic "$(restic version 2>/dev/null)"
 
 [ -e /etc/postroad/postroad.toml ] && fact configuration "$(hex </etc/postroad/postroad.toml)"
-[ -n "$(find -L /etc/postroad /etc/postroad/postroad.toml -maxdepth 0 ! -perm -004 2>&1)" ] || fact configuration-public
 [ -e /etc/needrestart/conf.d/postroad.conf ] || fact lacks-exemption
 [ -e /etc/postroad/setup.pending ] && fact pending
 [ -s /etc/postroad/setup.token ] && fact token

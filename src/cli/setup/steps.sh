@@ -32,6 +32,17 @@ receive() {
 # Captures the output, because a package manager must not write to a connection that may be closed.
 quietly() { output=$("$@" 2>&1 </dev/null 9>&-) || fail "$(echo "$output" | tail -n 8)"; }
 
+# Lets the node's user read the file $1, although other users cannot.
+share_with_node() {
+    user=$(systemctl show --value --property User postroad 2>/dev/null) || user=
+    [ -n "$user" ] || user=$(stat -L --format %U /var/lib/postroad 2>/dev/null) || user=root
+    group=$(id -g "$user" 2>/dev/null) || group=0
+    if [ "$group" != 0 ]; then
+        chmod g=r "$1"
+        chgrp "$group" "$1"
+    fi
+}
+
 # Receives $2 bytes into $new, the replacement for the configuration in $file, and checks it with the binary $1.
 receive_configuration() {
     mkdir -p /etc/postroad
@@ -39,7 +50,17 @@ receive_configuration() {
     new=$file.new
     # Preserve the file's owner and mode. Make a new file private, because passwords may be added to it.
     if [ -e "$file" ]; then cp -p "$file" "$new"; else (umask 077; : >"$new"); fi
+    public=$(find "$new" -perm -004)
+    chmod o-r "$new"
     receive "$2"
+    # The package's file is world-readable, and must not stay so once it has alert URLs, which contain credentials.
+    if [ -n "$public" ]; then
+        if grep -Eq '^[^#]*(webhook|more_alertmanagers|mail_server|heartbeat)' "$new"; then
+            share_with_node "$new"
+        else
+            chmod o+r "$new"
+        fi
+    fi
     quietly "$1" --config "$new" config check
 }
 

@@ -165,3 +165,16 @@ fn alerts_are_set_up_on_a_control_node_that_does_not_vote_yet() {
     assert!(!added.contains("hush"), "{added}");
     datacenter.run("par-1", &format!("grep /bin/true {CONFIGURATION} && grep /hush {CONFIGURATION}"));
 }
+
+#[test]
+fn alert_urls_are_not_left_in_a_world_readable_file() {
+    let Some(datacenter) = Datacenter::start(1) else { return };
+    start_nginx(&datacenter, "root@laptop", "server { listen 8080; location /hush { return 200; } }");
+    datacenter.run(LAPTOP, &format!("postroad setup harbour root@ams-1 {UNATTENDED}"));
+    // The Debian package installs the file with this mode.
+    datacenter.run("ams-1", &format!("chmod 644 {CONFIGURATION}"));
+    for (key, mode) in [(r#"command = "/bin/true""#, "644"), (r#"webhook = "http://laptop:8080/hush""#, "640")] {
+        datacenter.run(LAPTOP, &format!("printf '[alert]\n{key}\n' | postroad alert set"));
+        assert_eq!(datacenter.run("ams-1", &format!("stat --format %a {CONFIGURATION}")), mode, "{key}");
+    }
+}
