@@ -1,6 +1,6 @@
 //! `postroad actor`: shows an actor's state, recent messages and history.
 
-use std::path::PathBuf;
+use std::{fs::OpenOptions, io::Write as _, os::unix::fs::OpenOptionsExt as _, path::PathBuf};
 
 use clap::Args;
 use postroad_admin::console::grid;
@@ -70,7 +70,9 @@ impl Command {
     fn save(&self, context: &Context, file: &PathBuf) -> Result<Output, Failure> {
         let mut output = context.send(self.select(endpoint::RECORDING_PAGE.request(&self.path)))?;
         let recording: Recording = read(&output)?;
-        std::fs::write(file, output.data.to_string()).map_err(|error| {
+        // A recording can contain a workload's environment variables.
+        let created = OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(file);
+        created.and_then(|mut created| created.write_all(output.data.to_string().as_bytes())).map_err(|error| {
             Failure::failed("FILE_UNWRITABLE", format!("could not write {}: {error}", file.display()))
         })?;
         output.human = format!(

@@ -1,6 +1,6 @@
 //! Tests the history of actors: request traces, past states, and replayable recordings.
 
-use std::{path::Path, process::Command};
+use std::{os::unix::fs::MetadataExt as _, path::Path, process::Command};
 
 use postroad_test_support::{
     browser::Browser,
@@ -110,6 +110,7 @@ pub(super) fn replayed(fleet: &DemoFleet, console: &str) {
         let file = directory.path().join(format!("{number}.recording.json"));
         let saved = fleet.run("control-1", &["actor", path, "--on", node, "--save", &file.display().to_string()]);
         assert!(saved["error"].is_null(), "{saved}");
+        assert_eq!(file.metadata().unwrap().mode() & 0o777, 0o600);
         let (good, text) = replay(&file);
         assert!(good, "{path} of {node}: {text}");
         let last = saved["data"]["last"].as_u64().unwrap();
