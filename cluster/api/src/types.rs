@@ -50,6 +50,7 @@ mod node;
 mod original;
 #[doc(hidden)]
 pub mod overlap;
+pub mod path_settings;
 pub mod ports;
 pub mod recovery;
 mod relay;

@@ -239,7 +239,11 @@ impl ApiState {
     }
 
     async fn stored_definition(&self, state: &ClusterState, record: &WorkloadRecord) -> Option<SecretValue> {
-        let sealed = record.spec.program.definition().and_then(|at| state.workloads.definitions.get(&at));
+        self.open_definition(state, record.spec.program.definition()).await
+    }
+
+    async fn open_definition(&self, state: &ClusterState, version: Option<Version>) -> Option<SecretValue> {
+        let sealed = version.and_then(|at| state.workloads.definitions.get(&at));
         secret_keys::fetch_missing(self.control()).await;
         sealed.and_then(|sealed| self.context().open(sealed))
     }
@@ -271,15 +275,28 @@ impl ApiState {
         self.change_workload(call, action, name).await
     }
 
-    /// Compares a definition with the workload's stored definition. No route ever returns values from a stored
-    /// definition.
+    /// Compares a definition with the workload's stored definition. With `revision=N`, the definition of that
+    /// revision takes the place of the submitted one. No route returns values from a stored definition, except for paths
+    /// inside the workload's data.
     async fn workload_compare(&self, call: &ApiRequest) -> ApiResult {
-        let wanted = definition(&call.read(endpoint::WORKLOAD_COMPARE)?.definition_base64)?;
+        let mut wanted = definition(&call.read(endpoint::WORKLOAD_COMPARE)?.definition_base64)?;
         let (state, _) = self.state().await?;
         let (_, record) = find(&state, &call.parameter)?;
+        let filters = call.filters();
+        if let Ok(number) = filters.get("revision").parse() {
+            let version = record.history().revision(number).and_then(|revision| revision.template.program.definition());
+            wanted = self.open_definition(&state, version).await.unwrap_or(wanted);
+        }
         let stored = self.stored_definition(&state, record).await;
-        let compared = stored.map(|stored| comparison::compare(stored.expose(), wanted.expose()));
-        let mut compared = compared.unwrap_or_default();
+        let mut compared =
+            stored.as_ref().map_or_default(|stored| comparison::compare(stored.expose(), wanted.expose()));
+        if filters.get("paths") == "1"
+            && let Some(stored) = &stored
+            && let Some(containers) = &record.spec.program.containers
+        {
+            compared.stored_paths = comparison::path_settings(stored.expose(), &containers.mounts);
+            compared.submitted_paths = comparison::path_settings(wanted.expose(), &containers.mounts);
+        }
         if state.level < Level(4) {
             compared.services = None;
         }

@@ -12,7 +12,8 @@ use postroad_client::{
     plan::{
         draft::Draft,
         images::{Progress, Supply},
-        jobs, losses,
+        jobs,
+        losses::{self, settings::NextDefinition},
         update::{self, Update},
     },
 };
@@ -127,8 +128,7 @@ pub(super) fn resolve(
     mounts::resolve(context, draft, before, choice.as_ref())?;
     mounts::ports::access::settle(&client, draft, written.as_ref(), flags, before, yes)?;
     if let Some(before) = before {
-        draft.mounts.changed.extend(losses::between(&before.spec, &draft.spec));
-        draft.mounts.changed.extend(losses::through_images(&client, &before.spec, &draft.spec)?);
+        record_losses(&client, draft, before)?;
     }
     report_kept_images(context, draft);
     if let Some((before, volume_options)) = before.zip(volume_options) {
@@ -162,6 +162,16 @@ pub(super) fn resolve(
         ));
     }
     Ok(update)
+}
+
+fn record_losses(client: &Client, draft: &mut Draft, before: &Workload) -> Result<(), Failure> {
+    let next = draft.definition_base64.as_deref().map_or(NextDefinition::Unchanged, NextDefinition::New);
+    let settings = losses::settings::compare(client, &draft.name, &before.spec, &draft.spec, next)?;
+    draft.mounts.changed.extend(losses::between(&before.spec, &draft.spec));
+    draft.mounts.changed.extend(losses::through_images(client, &before.spec, &draft.spec)?);
+    draft.mounts.changed.extend(settings.losses);
+    draft.warnings.extend(settings.warnings);
+    Ok(())
 }
 
 /// Adds the kept images to the command's JSON. They are also warnings there, because the JSON has no plan.

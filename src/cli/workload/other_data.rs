@@ -5,7 +5,10 @@ use std::collections::BTreeSet;
 use postroad_api::types::{WorkloadHistory, WorkloadSpec};
 use postroad_client::{
     Client,
-    plan::{losses, ports},
+    plan::{
+        losses::{self, settings::NextDefinition},
+        ports,
+    },
 };
 use postroad_cluster::{
     printable::{printable, some},
@@ -20,6 +23,8 @@ pub(super) fn rollback_question(client: &Client, history: &WorkloadHistory, targ
     let mut lines = losses::between(current, restored);
     // A host that cannot inspect images must not block a rollback during an outage.
     lines.extend(losses::through_images(client, current, restored).unwrap_or_default());
+    let next = NextDefinition::OfRevision(target);
+    lines.extend(losses::settings::compare(client, &history.name, current, restored, next).unwrap_or_default().losses);
     let change = DataChange::between(history, history.current, target)?;
     if !change.returned.is_empty() || !lines.is_empty() {
         lines.extend(change.sentence());

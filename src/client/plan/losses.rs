@@ -1,6 +1,8 @@
 //! Finds the data that a change takes away from a service. Every deploy and every rollback asks for confirmation of
 //! these losses, whichever flag, file or image causes them. The files themselves always stay on their node.
 
+pub mod settings;
+
 use std::{
     collections::BTreeMap,
     path::{Path, PathBuf},
@@ -8,7 +10,7 @@ use std::{
 
 use postroad_api::{
     Failure,
-    types::{Task, WorkloadSpec, storage::StorageTask},
+    types::{EngineHost, Task, WorkloadSpec, storage::StorageTask},
 };
 use postroad_cluster::{
     printable::printable,
@@ -54,11 +56,7 @@ pub fn through_images(client: &Client, before: &WorkloadSpec, after: &WorkloadSp
     }
     let hosts = jobs::engines(client)?.hosts;
     let declared_by = |containers: &ContainerSpec| -> Result<BTreeMap<String, Vec<String>>, Failure> {
-        let usable = || hosts.iter().filter(|host| host.engine.problem.is_none());
-        let pinning = |spec: &ContainerSpec| usable().find(|host| Some(host.id) == spec.pinned_on);
-        let Some(host) = pinning(containers).or_else(|| pinning(after)).or_else(|| pinning(before)) else {
-            return Ok(BTreeMap::new());
-        };
+        let Some(host) = pinning_host(&hosts, &[containers, after, before]) else { return Ok(BTreeMap::new()) };
         let mut images = containers.images.clone();
         images.retain(|service, _| at_risk.iter().any(|mount| mount.service == *service));
         jobs::run(client, &host.node, Task::Storage(StorageTask::ImageVolumes { images }))
@@ -82,6 +80,14 @@ pub fn through_images(client: &Client, before: &WorkloadSpec, after: &WorkloadSp
         }
     }
     Ok(losses)
+}
+
+/// The host that pinned the images of the first of these revisions whose host is working.
+fn pinning_host<'a>(hosts: &'a [EngineHost], revisions: &[&ContainerSpec]) -> Option<&'a EngineHost> {
+    let host_of = |revision: &&ContainerSpec| {
+        hosts.iter().find(|host| host.engine.problem.is_none() && Some(host.id) == revision.pinned_on)
+    };
+    revisions.iter().find_map(host_of)
 }
 
 /// The text of the confirmation.

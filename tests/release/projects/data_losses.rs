@@ -65,6 +65,36 @@ fn every_change_that_takes_data_from_a_service_needs_confirmation() {
 }
 
 #[test]
+fn changed_data_directory_needs_confirmation() {
+    let Some(env) = new_env() else { return };
+    for version in ["19", "20"] {
+        let variables = json!(["PATH=/bin", format!("PGDATA=/pg/{version}")]);
+        env.load(&Image::web(&format!("pg:{version}"), version).set("Env", variables));
+    }
+    let files = |image: &str, variables: &str| {
+        let path = env.hosts.path("compose.yaml");
+        let db = format!("{{ image: '{image}', volumes: ['pg:/pg'], environment: [{variables}] }}");
+        fs::write(&path, format!("services: {{ db: {db} }}\nvolumes: {{ pg: {{}} }}")).unwrap();
+        format!("--compose {}", path.display())
+    };
+    let assert_asks = |line: &str, loss: &str| {
+        let error = workload(&env, line).failed(3, "NOT_CONFIRMED");
+        assert!(error.contains(&format!("PGDATA of db will {loss}")), "{line}: {error}");
+    };
+    workload(&env, &format!("add shop {} --on ams-1 --prove-after 0", files("pg:19", ""))).done();
+
+    assert_asks("set shop --image pg:20", "point to /pg/20 instead of /pg/19");
+    assert_asks("set shop --env PGDATA=/tmp", "no longer point to /pg/19");
+    assert_asks(&format!("set shop {}", files("pg:19", "PGDATA=/pg/own")), "point to /pg/own instead of /pg/19");
+    // The variable keeps the data where it is, whatever the image says.
+    workload(&env, &format!("set shop {}", files("pg:19", "PGDATA=/pg/19"))).done();
+    workload(&env, "set shop --image pg:20").done();
+    assert_asks(&format!("set shop {}", files("pg:20", "")), "point to /pg/20 instead of /pg/19");
+    workload(&env, &format!("set shop {} --yes", files("pg:20", ""))).done();
+    assert_asks("rollback shop", "point to /pg/19 instead of /pg/20");
+}
+
+#[test]
 fn dry_run_says_that_a_new_volume_will_be_created() {
     let Some(env) = new_env() else { return };
     workload(&env, &format!("add shop {} --on ams-1 --prove-after 0", project(&env, "pg:18", "'pg:/pg'"))).done();

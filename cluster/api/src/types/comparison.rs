@@ -1,11 +1,11 @@
 //! JSON types in which a control node describes the stored definition of a project. They contain the names of services
-//! and keys, but never values.
+//! and keys, but no values except for paths inside a service's data.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
-use super::overlap::ServiceTraits;
+use super::{overlap::ServiceTraits, path_settings::ServicePaths};
 
 /// The variable that makes gunicorn and uvicorn trust a proxy's headers.
 pub const FORWARDED_VARIABLE: &str = "FORWARDED_ALLOW_IPS";
@@ -84,6 +84,13 @@ pub struct Comparison {
     /// Whether a service of the workload's definition sets [`FORWARDED_VARIABLE`].
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub trusts_proxy: bool,
+    /// The path settings of the workload's definition, if the request has `paths=1`. A path outside of the service's
+    /// current data is empty.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub stored_paths: Option<ServicePaths>,
+    /// The same for the submitted definition, if there is one.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub submitted_paths: Option<ServicePaths>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]

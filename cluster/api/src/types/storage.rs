@@ -59,8 +59,8 @@ pub enum SourceState {
 pub enum StorageTask {
     /// Updates a name to refer to the registry's current image.
     Pull { reference: String },
-    /// Pins the registry's current image for a name that the host has. The result is null if the host's image did not
-    /// come from that registry.
+    /// Pins the registry's current image for a name that the host has. The result is the host's own image if that
+    /// did not come from a registry, and null if the registry does not have it.
     PinFromRegistry { reference: String },
     /// The result contains the `VOLUME` paths of each service whose image is on the host.
     ImageVolumes { images: BTreeMap<String, PinnedImage> },
@@ -101,6 +101,8 @@ pub enum StorageTask {
     FileNames { image: PinnedImage, offset: u64 },
     /// The result lists a [`StrayLink`] for each of these paths that is a single `SQLite` file.
     Journals { paths: Vec<String> },
+    /// The result contains the `PathSettings` of each service whose image is on the host.
+    ImagePaths { images: BTreeMap<String, PinnedImage> },
 }
 
 /// Describes a host's copy of a relative bind mount.

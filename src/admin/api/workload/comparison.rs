@@ -1,5 +1,6 @@
 //! Compares two container definitions by service and key. Only a control node can decrypt the stored definition, and
-//! the result never contains values. A list is compared as a single value, because its items are values too.
+//! the result contains no values except for paths inside a service's data. A list is compared as a single value, because
+//! its items are values too.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -11,8 +12,10 @@ use flate2::read::DeflateDecoder;
 use postroad_api::types::{
     comparison::{Comparison, Difference, FORWARDED_VARIABLE, KeyChange, Origin},
     overlap::read_traits,
+    path_settings::{PathSettings, ServicePaths},
     ports,
 };
+use postroad_cluster::workload::container::{ONLY_SERVICE, mount::Mount};
 use postroad_core::collect::Collect;
 use serde_json::{Map, Value};
 
@@ -63,6 +66,32 @@ pub(super) fn deployed_files(definition: &[u8]) -> BTreeMap<String, String> {
     let services = project.get("services").and_then(Value::as_object).into_iter().flat_map(Map::values);
     let labels = services.filter_map(|service| service["labels"]["postroad.files"].as_str());
     labels.flat_map(|label| serde_json::from_str::<BTreeMap<_, _>>(label).unwrap_or_default()).collect()
+}
+
+/// Returns the path settings of a container or a project, without the values that lie outside of the lasting `mounts`.
+pub(super) fn path_settings(definition: &[u8], mounts: &[Mount]) -> Option<ServicePaths> {
+    let contents = decode(definition)?;
+    let read = |environment: &Value, command: &Value| {
+        let mut variables = Vec::new();
+        for (name, value) in environment.as_object().into_iter().flatten() {
+            variables.push((name.as_str(), value.as_str().unwrap_or_default()));
+        }
+        let command: Vec<&str> = command.as_array().into_iter().flatten().filter_map(Value::as_str).collect();
+        PathSettings::new(&variables, &command)
+    };
+    let mut found = ServicePaths::new();
+    if let Some(container) = contents.get("container") {
+        found.insert(ONLY_SERVICE.to_owned(), read(&container["environment"], &container["config"]["Cmd"]));
+    }
+    for (name, service) in contents["project"]["services"].as_object().into_iter().flatten() {
+        found.insert(name.clone(), read(&service["environment"], &service["command"]));
+    }
+    // A renamed service has no mounts yet, so those of all services count.
+    let data: Vec<&str> = mounts.iter().filter(|mount| mount.is_lasting()).map(|mount| mount.target.as_str()).collect();
+    for settings in found.values_mut() {
+        settings.hide_outside(&data);
+    }
+    Some(found)
 }
 
 /// Names the ports without an address in `new` that `old` has on all addresses.
@@ -130,10 +159,14 @@ fn changed(service: &str, key: String) -> Difference {
     Difference { service: service.to_owned(), key, change: KeyChange::Changed }
 }
 
-fn project(definition: &[u8]) -> Option<Map<String, Value>> {
+fn decode(definition: &[u8]) -> Option<Value> {
     let mut plain = Vec::new();
     DeflateDecoder::new(definition).take(PLAIN_BYTES_MAX).read_to_end(&mut plain).ok()?;
-    match serde_json::from_slice::<Value>(&plain).ok()?.get_mut("project")?.take() {
+    serde_json::from_slice(&plain).ok()
+}
+
+fn project(definition: &[u8]) -> Option<Map<String, Value>> {
+    match decode(definition)?.get_mut("project")?.take() {
         Value::Object(project) => Some(project),
         _ => None,
     }
@@ -238,6 +271,18 @@ mod tests {
         }
         let asked = compare(&encoded(&stored), b"");
         assert!(!asked.is_same && asked.differences.is_empty() && asked.origin.files == ["compose.yaml"]);
+    }
+
+    #[test]
+    fn path_settings_show_only_values_inside_the_data() {
+        let environment = json!({ "PGDATA": "/pg/data", "KEY": "/hush", "PASSWORD": "hush" });
+        let definition = encoded(&json!({ "services": { "db": { "environment": environment } } }));
+        let mounts = [Mount { service: "db".to_owned(), target: "/pg".to_owned(), ..Mount::default() }];
+        let found = path_settings(&definition, &mounts).unwrap();
+        assert_eq!(
+            json!(found),
+            json!({ "db": { "variables": { "PGDATA": "/pg/data", "KEY": "" }, "options": null } })
+        );
     }
 
     #[test]

@@ -19,7 +19,7 @@ use postroad_actors::ports::{
     engine::{EngineError, ReplicaId},
     original::{StorageTask, Writer},
 };
-use postroad_api::types::storage::Filling;
+use postroad_api::types::{path_settings::PathSettings, storage::Filling};
 use postroad_cluster::{id::Name, workload::container::PinnedImage};
 use rustix::{
     fs::{AtFlags, CWD, FileType, Mode, OFlags, RenameFlags, fchmod, mkdirat, openat, renameat_with, statat, syncfs},
@@ -67,6 +67,15 @@ impl Storage<'_> {
                 for (service, image) in images {
                     let about = inspect_image(self.client, &local_name(&image)).await?;
                     found.extend(about.map(|about| (service, declared(&about).collect::<Vec<_>>())));
+                }
+                Ok(json!(found))
+            }
+            StorageTask::ImagePaths { images } => {
+                let mut found = BTreeMap::new();
+                for (service, image) in images {
+                    if let Some(about) = inspect_image(self.client, &local_name(&image)).await? {
+                        found.insert(service, path_settings(&about["Config"]));
+                    }
                 }
                 Ok(json!(found))
             }
@@ -198,6 +207,13 @@ impl Storage<'_> {
         self.client.delete(&format!("/containers/{id}?v=1")).await?;
         mounted.map(drop)
     }
+}
+
+fn path_settings(config: &Value) -> PathSettings {
+    let variables: Vec<(&str, &str)> =
+        items(&config["Env"]).iter().filter_map(|line| text(line).split_once('=')).collect();
+    let command: Vec<&str> = items(&config["Cmd"]).iter().map(text).collect();
+    PathSettings::new(&variables, &command)
 }
 
 async fn on_disk(work: impl FnOnce() -> io::Result<Value> + Send + 'static) -> Result<Value, EngineError> {
