@@ -187,7 +187,11 @@ impl Draft {
     ) -> Result<PinnedImage, Failure> {
         let node = &host.node;
         let reference = &local.reference;
-        let Some(upstream) = local.upstream.as_ref().filter(|_| !reference.contains('@')) else { return Ok(local) };
+        // Podman reports no upstream for an image from Docker Hub, because it cannot tell it from a local build.
+        let may_be_pulled = local.upstream.is_some() || host.engine.version.starts_with("Podman");
+        if !may_be_pulled || reference.contains('@') {
+            return Ok(local);
+        }
         // A host removes the tag of an image that it has just pulled for a pin.
         if jobs::run::<Option<String>>(client, node, Task::FindImage { reference: reference.clone() })?.is_none() {
             return Ok(local);
@@ -195,16 +199,13 @@ impl Draft {
         let task = Task::Storage(StorageTask::PinFromRegistry { reference: reference.clone() });
         let cause = match jobs::run::<Option<PinnedImage>>(client, node, task) {
             Ok(Some(current)) => return Ok(with_requested_name(current, reference)),
-            Ok(None) => "its registry does not have that image",
+            Ok(None) => "its registry does not have that image, or requires a login",
             Err(failure) if jobs::is_too_old(&failure) => "a node is too old to check its registry",
             Err(failure) if failure.code == "IMAGE_NOT_PINNED" => {
-                // Services and deploy keys recognize an image by its repository as the user wrote it.
-                let tagged = reference.rsplit_once(':').filter(|(_, tag)| !tag.contains('/'));
-                let repository = tagged.map_or(reference.as_str(), |(repository, _)| repository);
-                let digest = upstream.rsplit('@').next().unwrap_or_default();
                 let hint = format!(
                     "Try again when {node} can use the registry. To deploy the image that {node} already has, name it \
-                     {repository}@{digest}, or set pull_policy: never in the Compose file"
+                     {}, or set pull_policy: never in the Compose file",
+                    name_with_digest(&local)
                 );
                 return Err(Failure::failed("IMAGE_NOT_CHECKED", failure.message).hint(printable(&hint)));
             }
@@ -342,6 +343,18 @@ impl Draft {
         containers.images = pinned;
         containers.pinned_on = Some(host.id);
         Ok(())
+    }
+}
+
+/// Services and deploy keys recognize an image by its repository as the user wrote it.
+fn name_with_digest(image: &PinnedImage) -> String {
+    let repository = match image.reference.rsplit_once(':') {
+        Some((repository, tag)) if !tag.contains('/') => repository,
+        _ => &image.reference,
+    };
+    match image.upstream.as_ref().and_then(|upstream| upstream.split_once('@')) {
+        Some((_, digest)) => format!("{repository}@{digest}"),
+        None => format!("{repository}@DIGEST (see podman images --digests)"),
     }
 }
 

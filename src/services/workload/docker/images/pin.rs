@@ -1,6 +1,6 @@
 //! Pins an image: resolves its name to a digest that identifies the same content on every host (AV-5).
 
-use std::time::SystemTime;
+use std::{collections::BTreeSet, time::SystemTime};
 
 use postroad_actors::ports::engine::{EngineError, EngineErrorKind, EngineInfo};
 use postroad_cluster::{printable::cleaned, workload::container::PinnedImage};
@@ -41,9 +41,9 @@ impl Images {
         pinning.await.unwrap_or_else(|lost| Err(EngineError::unavailable(format!("pinning was interrupted: {lost}"))))
     }
 
-    /// Pins the registry's current image for a name that this host has. Returns `None` if the local image did not come
-    /// from that registry, or if the registry does not have the tag. The local name keeps its image, because it belongs
-    /// to the operator.
+    /// Pins the registry's current image for a name that this host has. Returns the local image if it did not come
+    /// from a registry, and `None` if the registry does not have that image or the tag. The local name keeps its image,
+    /// because it belongs to the operator.
     pub(crate) async fn pin_from_registry(&self, reference: &str) -> Result<Option<PinnedImage>, EngineError> {
         let images = self.clone();
         let reference = reference.to_owned();
@@ -54,13 +54,17 @@ impl Images {
 
     async fn pin_from_registry_now(&self, reference: &str) -> Result<Option<PinnedImage>, EngineError> {
         let name = engine_name(reference)?;
-        let Some(parsed) = Reference::parse(reference) else { return Ok(None) };
         let info = self.0.store.client.info().await?;
         let _guard = self.lock_name(&name).await;
         let Some(local) = self.0.store.find(&name).await? else { return Ok(None) };
         // The pin also keeps the local image in the engine while the pull takes its name.
         let local_pin = self.pin_image(reference, UntaggedImage::existing(local.clone()), &info).await?;
-        let Some(upstream) = local_pin.upstream.as_deref().and_then(Reference::parse) else { return Ok(None) };
+        let Some(parsed) = Reference::parse(reference) else { return Ok(Some(local_pin)) };
+        let mut upstream = local_pin.upstream.clone();
+        if upstream.is_none() && info.is_podman {
+            upstream = possible_hub_origin(&parsed, &local);
+        }
+        let Some(upstream) = upstream.as_deref().and_then(Reference::parse) else { return Ok(Some(local_pin)) };
         let pulling = async {
             self.confirm_origin(&upstream, &local, info.is_podman).await?;
             self.pull(&parsed, info.is_podman).await
@@ -68,6 +72,8 @@ impl Images {
         let pulled = match pulling.await {
             Ok(pulled) => pulled,
             Err(error) if is_unknown_to_registry(&error) => return Ok(None),
+            // Docker Hub denies access to a repository that does not exist, as that of a local build.
+            Err(error) if local_pin.upstream.is_none() && error.message.contains("denied") => return Ok(None),
             Err(error) => {
                 let message = format!("could not look up {name} in its registry: {error}");
                 return Err(EngineError::new(error.kind, message));
@@ -216,9 +222,42 @@ pub(super) fn upstream(name: &Reference, image: &LocalImage, was_pulled: bool, i
     (!is_local_only).then(|| format!("{}@{digest}", name.repository()))
 }
 
+/// Returns the `NAME@DIGEST` under which Podman may have pulled an image from Docker Hub. Podman does not record that,
+/// and also files Compose's builds under `docker.io`. A name without an account, such as `shop-web`, is therefore kept
+/// from Docker Hub unless the image has several digests. A build has one, whereas a pull of an official image records
+/// both its index and its manifest.
+fn possible_hub_origin(name: &Reference, image: &LocalImage) -> Option<String> {
+    let repository = name.repository();
+    let in_repository = image.digests.iter().filter(|known| known.repository() == repository);
+    let digests: BTreeSet<Digest> = in_repository.filter_map(|known| known.digest).collect();
+    let digest = digests.first()?;
+    let has_account = !repository.starts_with(&format!("{DOCKER_HUB}/library/"));
+    if name.registry != DOCKER_HUB || !has_account && digests.len() == 1 {
+        return None;
+    }
+    Some(format!("{repository}@{digest}"))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn podman_asks_docker_hub_unless_the_image_looks_like_a_local_build() {
+        for (name, known, digest_count, expected) in [
+            ("nginx:1", "docker.io/library/nginx", 2, true),
+            ("acme/shop", "docker.io/acme/shop", 1, true),
+            ("docker.io/acme/shop:2", "docker.io/acme/shop", 2, true),
+            ("shop-web", "docker.io/library/shop-web", 1, false),
+            ("acme/shop", "localhost/acme/shop", 2, false),
+            ("localhost/acme/shop", "localhost/acme/shop", 2, false),
+        ] {
+            let digest = |number: u8| Reference::parse(&format!("{known}@{}", Digest::from_content(&[number])));
+            let image = LocalImage { digests: (0..digest_count).filter_map(digest).collect(), ..LocalImage::default() };
+            let found = possible_hub_origin(&Reference::parse(name).unwrap(), &image);
+            assert_eq!(found.is_some_and(|origin| origin.starts_with(known)), expected, "{name} as {known}");
+        }
+    }
 
     #[test]
     fn an_image_has_an_upstream_only_if_its_registry_may_have_it() {
