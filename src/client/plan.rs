@@ -8,7 +8,7 @@
 //! |---|---|
 //! | Read the current state | [`present`] |
 //! | Merge a workload's flags and pin its images | [`draft`], [`images`], [`mounts`], [`ports`], [`jobs`], [`failover`] |
-//! | Describe what a change restarts, moves or loses | [`update`], [`losses`], `effects`, `gaps` |
+//! | Describe what a change restarts, moves or loses | [`update`], [`losses`], [`journals`], `effects`, `gaps` |
 //! | Plan and execute | This module |
 //! | Wait for the result | [`rollout`], [`data`], `restore`, `backups`, [`wait`], [`goal`], [`outcome`] |
 
@@ -25,6 +25,7 @@ pub mod goal;
 pub mod hosts;
 pub mod images;
 pub mod jobs;
+pub mod journals;
 pub mod losses;
 #[doc(hidden)]
 pub mod mounts;

@@ -16,12 +16,13 @@ use postroad_actors::{
     workload::Workloads,
 };
 use postroad_api::{
-    endpoint,
+    Output, endpoint,
     status::workload::backup::BackupFault,
     types::{
         EngineHost, EnginePage, ExecResult, Job, JobCall, JobRequest, Task, backups::ListedBackup, storage::StorageTask,
     },
 };
+use postroad_client::answer::read;
 use postroad_cluster::{
     capability::ClusterInfo as _,
     command::Action,
@@ -34,7 +35,7 @@ use postroad_cluster::{
 use postroad_core::level::Level;
 use postroad_host::{api::exchange, output::errors::Failure};
 use postroad_trust::SecretValue;
-use serde::Serialize;
+use serde::{Serialize, de::DeserializeOwned};
 use serde_json::{Value, json};
 
 use self::table::Work;
@@ -127,6 +128,17 @@ impl ApiState {
         let (node, _) = node_of(&self.consensus()?.state(), call.filters().get("node"))?;
         secrets::require_level_2(self.control()).await?;
         self.forward_to_host(node, JobCall { id: call.parameter.clone(), task: None }).await
+    }
+
+    /// Runs a task that takes less than one long poll, and returns its result.
+    pub(super) async fn run_short_job<T: DeserializeOwned>(&self, node: NodeId, task: Task) -> Result<T, Failure> {
+        let id = format!("{:016x}", self.context().entropy.next_u64());
+        let job: Job = read(&self.forward_to_host(node, JobCall { id, task: Some(task) }).await?)?;
+        if !job.is_done {
+            let failure = Failure::failed("STORAGE_FAILED", "the host did not finish in time");
+            return Err(failure.hint("Check the host's disks, and try again"));
+        }
+        read(&Output::new(job.result, ""))
     }
 
     async fn forward_to_host(&self, node: NodeId, call: JobCall) -> ApiResult {

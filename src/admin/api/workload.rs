@@ -46,6 +46,7 @@ mod refilled;
 mod rehearsal;
 mod restore;
 mod root_user;
+mod safety;
 mod timeline;
 
 pub(super) const ROUTES: &[Route] = &[
@@ -259,6 +260,12 @@ impl ApiState {
         original: Option<Original>,
     ) -> ApiResult {
         let (state, _) = self.state().await?;
+        if let Some(text) = definition_base64
+            && original.is_none()
+        {
+            self.check_ports(&state, name, &spec, definition(text)?.expose()).await?;
+        }
+        self.check_journals(&state, name, &spec).await?;
         let consumers = spec.consumers.clone();
         let listeners = new_workload_addresses(&state, name, &spec, definition_base64.is_some(), original.is_some());
         let spec = Box::new(spec);

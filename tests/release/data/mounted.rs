@@ -8,7 +8,9 @@ use postroad_test_support::{
     data_hosts::problem,
     engines::{EngineEnv, engine::compose_tool, image::Image},
     hosts::CommandOutput,
+    releases::Release,
 };
+use rustix::process::Signal;
 
 const BOUND_VOLUME: &str = "volumes: { db: { driver_opts: { type: none, o: bind, device: HOST/bound } } }";
 
@@ -171,4 +173,26 @@ fn single_file_database_is_rejected_wherever_a_crash_would_lose_its_log() {
     let file = env.engine(0).path("shop.yaml");
     fs::write(&file, fs::read_to_string(&file).unwrap().replace("/db/app.db:/app/app.db", "/db:/app")).unwrap();
     cli(&env, &format!("set shop --compose {} --on fra-1 --yes", file.display())).done();
+}
+
+#[test]
+fn single_file_database_gets_no_standby_from_an_older_command_or_while_its_owner_is_down() {
+    let Some(mut env) = compose_tool().and_then(|_| EngineEnv::new(3)) else { return };
+    env.load(&Image::web("db:1", "db"));
+    env.start_fleet();
+    let database = env.engine(1).path("app.db");
+    fs::write(&database, WAL_DATABASE).unwrap();
+    let file = env.hosts.path("shop.yaml");
+    fs::write(&file, format!("services: {{ db: {{ image: 'db:1', volumes: ['{}:/app.db'] }} }}", database.display()))
+        .unwrap();
+    cli(&env, &format!("add shop --compose {} --on fra-1 --prove-after 0 --yes", file.display())).done();
+    let line = "set shop --on par-1 --yes --detach";
+
+    env.hosts.programs[0] = Release::PREVIOUS.program();
+    assert!(cli(&env, line).failed(3, "AVAILABILITY_HAS_MOUNTS").contains("single SQLite file"));
+
+    env.hosts.programs[0] = Release::This.program();
+    env.hosts.signal(1, Signal::KILL);
+    let output = cli(&env, line);
+    assert!(output.exit != 0 && output.text.contains("could not check whether"), "{}", output.text);
 }

@@ -125,6 +125,17 @@ fn adopted_project_keeps_its_bindings_and_is_asked_only_about_new_ports() {
 }
 
 #[test]
+fn command_of_the_previous_release_cannot_open_a_port_without_an_answer() {
+    let Some(mut env) = new_env() else { return };
+    let file = project(&env, "ports: ['127.0.0.1:5432:80']");
+    workload(&env, &format!("add shop --compose {file} --on ams-1 {SERVED}")).done();
+    env.hosts.programs.fill(Release::PREVIOUS.program());
+    project(&env, "ports: ['5432:80']");
+    assert!(workload(&env, &format!("set shop --compose {file} --yes")).failed(3, UNDECIDED).contains("db:5432"));
+    assert_eq!(bindings(&env), "127.0.0.1:5432");
+}
+
+#[test]
 fn project_from_the_previous_release_keeps_its_bindings_and_can_get_a_local_port_before_the_level_rises() {
     let Some(mut env) = compose_tool().and_then(|_| EngineEnv::new(1)) else { return };
     env.hosts.programs.fill(Release::PREVIOUS.program());

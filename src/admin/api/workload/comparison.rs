@@ -13,7 +13,7 @@ use postroad_api::types::{
     comparison::{Comparison, Difference, FORWARDED_VARIABLE, KeyChange, Origin},
     overlap::read_traits,
     path_settings::{PathSettings, ServicePaths},
-    ports,
+    ports::{self, PortRange},
 };
 use postroad_cluster::workload::container::{ONLY_SERVICE, mount::Mount};
 use postroad_core::collect::Collect;
@@ -92,6 +92,16 @@ pub(super) fn path_settings(definition: &[u8], mounts: &[Mount]) -> Option<Servi
         settings.hide_outside(&data);
     }
     Some(found)
+}
+
+/// Returns the ports without an address in `wanted` that `stored` does not have on all addresses.
+pub(super) fn opened_ports(stored: Option<&[u8]>, wanted: &[u8]) -> BTreeSet<PortRange> {
+    let old = stored.and_then(decode).unwrap_or_default();
+    let new = decode(wanted).unwrap_or_default();
+    let open = ports::on_all_addresses(&old["project"]["services"]);
+    let mut opened = ports::without_address(&new["project"]["services"]);
+    opened.retain(|port| !open.iter().any(|range| range.contains(port)));
+    opened
 }
 
 /// Names the ports without an address in `new` that `old` has on all addresses.
