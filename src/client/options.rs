@@ -36,6 +36,11 @@ impl Given {
         self.paths.push((flag.to_owned(), path));
     }
 
+    /// Removes the values of a [`Kind::Paths`] flag.
+    pub fn remove_paths(&mut self, flag: &str) {
+        self.paths.retain(|(name, _)| name != flag);
+    }
+
     pub fn is_empty(&self) -> bool {
         self.texts.is_empty() && self.paths.is_empty()
     }

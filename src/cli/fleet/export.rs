@@ -223,13 +223,14 @@ impl Export<'_> {
         let folder = source.and_then(|source| source.path.parent()).unwrap_or(self.directory);
         let relative =
             |path: &str| Path::new(path).strip_prefix(folder).unwrap_or(Path::new(path)).display().to_string();
-        let mut files: Vec<String> = source
-            .iter()
-            .flat_map(|source| source.all("compose"))
-            .map(|flag_value| relative(&flag_value.value))
-            .collect();
+        let listed = |flag: &'static str| -> Vec<String> {
+            source.iter().flat_map(|source| source.all(flag)).map(|flag_value| relative(&flag_value.value)).collect()
+        };
+        let mut files = listed("compose");
+        let listed_variables = listed("variables");
         if let Some(old) = &mut old {
             old.extend(files.iter().map(|file| Argument::new("compose", file)));
+            old.extend(listed_variables.iter().map(|file| Argument::new("variables", file)));
         }
         let mut project = None;
         if workload.spec.kind() == Some(ContainerKind::Compose) {
@@ -238,7 +239,12 @@ impl Export<'_> {
                 files = compose_files(name, &origin.files);
             }
             new.extend(files.iter().map(|file| Argument::new("compose", file)));
-            project = Some(Project { files, origin });
+            let variables = match &origin.variables {
+                Some(recorded) => variables_files(folder, &files[0], &recorded.files, listed_variables),
+                None => listed_variables,
+            };
+            new.extend(variables.iter().map(|file| Argument::new("variables", file)));
+            project = Some(Project { files, variables, origin });
         }
         let old = old.map(|old| forms::entries(&FORM, &old));
         let new = forms::entries(&FORM, &new);
@@ -308,4 +314,40 @@ fn compose_files(workload: &Name, names: &[String]) -> Vec<String> {
         format!("{workload}/{folder}{}", name.replace('/', "_"))
     };
     names.iter().enumerate().map(path).collect()
+}
+
+/// Returns the `variables` key of a workload file in `folder`. The `recorded` names are relative to the directory of the
+/// first Compose file. The paths that the file has `listed` are kept if they refer to the same files.
+fn variables_files(folder: &Path, compose: &str, recorded: &[String], listed: Vec<String>) -> Vec<String> {
+    let in_project = |name: &str| Path::new(compose).with_file_name(name).display().to_string();
+    let paths: Vec<String> = recorded.iter().map(String::as_str).map(in_project).collect();
+    let resolve = |paths: &[String]| -> Vec<PathBuf> {
+        let joined = paths.iter().map(|path| folder.join(path));
+        joined.map(|path| fs::canonicalize(&path).unwrap_or(path)).collect()
+    };
+    let in_use = if paths.is_empty() { resolve(&[in_project(".env")]) } else { resolve(&paths) };
+    if resolve(&listed) == in_use { listed } else { paths }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn variables_key_is_relative_to_the_workload_file_and_keeps_its_spelling() {
+        let words = |text: &str| text.split_whitespace().map(str::to_owned).collect::<Vec<_>>();
+        for (recorded, listed, expected) in [
+            ("", "", ""),
+            (".env.staging", "", "shop/.env.staging"),
+            (".env env/staging", "", "shop/.env shop/env/staging"),
+            ("/etc/shop.env", "", "/etc/shop.env"),
+            (".env.staging", "./shop/.env.staging", "./shop/.env.staging"),
+            (".env.staging", "shop/.env.test", "shop/.env.staging"),
+            ("", "shop/.env", "shop/.env"),
+            ("", "shop/.env.staging", ""),
+        ] {
+            let found = variables_files(Path::new("fleet"), "shop/compose.yaml", &words(recorded), words(listed));
+            assert_eq!(found.join(" "), expected, "{recorded} and {listed}");
+        }
+    }
 }

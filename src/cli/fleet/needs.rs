@@ -1,9 +1,6 @@
 //! Lists the prerequisites for `apply` on a new cluster that a fleet's files cannot contain.
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    path::Path,
-};
+use std::collections::{BTreeMap, BTreeSet};
 
 use postroad_api::types::{WorkloadSpec, comparison::Origin};
 use postroad_cluster::{
@@ -15,7 +12,6 @@ use postroad_cluster::{
     },
 };
 use postroad_core::collect::Collect as _;
-use postroad_host::output::shell::quoted_path;
 use serde_json::{Value, json};
 
 use super::{cluster::Cluster, forms::CLUSTER_FILE};
@@ -29,7 +25,14 @@ pub(super) const FIRST_LINE: &str = "What postroad apply needs on a new cluster.
 pub(super) struct Project {
     /// Relative to the workload's file, unless they are absolute.
     pub(super) files: Vec<String>,
+    /// The files that it reads instead of `.env`, in the same form.
+    pub(super) variables: Vec<String>,
     pub(super) origin: Origin,
+}
+
+/// Converts a path in a workload's file to a path in the fleet's directory.
+fn in_fleet(file: &str) -> String {
+    if file.starts_with('/') { file.to_owned() } else { format!("workloads/{file}") }
 }
 
 #[derive(Default)]
@@ -66,19 +69,18 @@ impl Prerequisites {
         let current = &cluster.configuration;
         for (name, workload) in &current.workloads {
             needs.workload(name, &workload.spec);
-            if let Some(Project { files, origin }) = projects.get(name) {
-                let variables_note = files.first().and_then(|first| variables_note(name, first, origin));
-                let files = files
-                    .iter()
-                    .map(|file| if file.starts_with('/') { file.clone() } else { format!("workloads/{file}") });
-                needs
-                    .files
-                    .extend(files.map(|file| format!("{name}: {file}, with the .env and env_file that it reads")));
+            if let Some(Project { files, variables, origin }) = projects.get(name) {
+                let variables_files: Vec<String> = variables.iter().map(|file| in_fleet(file)).collect();
+                let dotenv = if variables.is_empty() { ".env".to_owned() } else { variables_files.join(", ") };
+                for file in files {
+                    needs
+                        .files
+                        .insert(format!("{name}: {}, with the {dotenv} and env_file that it reads", in_fleet(file)));
+                }
                 let profiles = origin.profiles.iter().cloned().collect::<Vec<_>>().join(",");
                 needs.notes.extend(
-                    (!profiles.is_empty()).then(|| format!("{name} needs COMPOSE_PROFILES={profiles} in its .env")),
+                    (!profiles.is_empty()).then(|| format!("{name} needs COMPOSE_PROFILES={profiles} in its {dotenv}")),
                 );
-                needs.notes.extend(variables_note);
                 if !origin.follows_start_first {
                     needs.notes.insert(format!(
                         "{name} ignores any start-first in its Compose files, but would follow it on a new cluster"
@@ -154,23 +156,4 @@ impl Prerequisites {
     pub(super) fn json(&self) -> Value {
         self.parts().into_iter().map(|(key, _, lines)| (key, json!(lines))).collect()
     }
-}
-
-/// Says how to add a project that does not read `.env`. `compose` is its first Compose file, as the workload's file
-/// names it.
-fn variables_note(name: &Name, compose: &str, origin: &Origin) -> Option<String> {
-    let files = &origin.variables.as_ref()?.files;
-    if files.is_empty() {
-        return None;
-    }
-    let compose = Path::new("workloads").join(compose);
-    let mut flags = Vec::new();
-    for file in files {
-        flags.push(format!("--variables {}", quoted_path(&compose.with_file_name("").join(file))));
-    }
-    Some(format!(
-        "{name} does not read .env. Add it first, from this directory: postroad workload apply workloads/{name}.toml \
-         --build {}",
-        flags.join(" ")
-    ))
 }

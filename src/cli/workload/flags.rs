@@ -55,38 +55,43 @@ pub(in crate::cli) struct Sending;
 
 impl Table for Sending {
     fn arguments() -> Vec<Arg> {
-        let switch = |name: &'static str| Arg::new(name).long(name).action(ArgAction::SetTrue);
-        vec![
-            switch("build").help(
-                "Build the images on this machine and upload them. Builds the project's images, or --image from the \
-                 Dockerfile in the current directory",
-            ),
-            switch("push").help("Upload the images from this machine's Docker. Only missing layers are transferred"),
-            variables_argument(),
-            Arg::new("allow-missing").long("allow-missing").value_name("NAME,...").action(ArgAction::Append).help(
-                "Update a Compose project although these variables or env_file files no longer supply a value; \
-                 separate them with commas",
-            ),
-        ]
+        let mut arguments = sending_arguments();
+        // This option overrides the key of a file.
+        arguments.extend(TABLE.iter().filter(|field| field.flag == "variables").map(argument));
+        arguments
     }
 }
 
-fn variables_argument() -> Arg {
-    Arg::new("variables").long("variables").value_name("FILE").action(ArgAction::Append).help(
-        "Read a Compose project's variables from this file instead of .env, also in later updates; can be repeated \
-         [default: the workload's current file, or else COMPOSE_ENV_FILES]",
-    )
+fn sending_arguments() -> Vec<Arg> {
+    let switch = |name: &'static str| Arg::new(name).long(name).action(ArgAction::SetTrue);
+    vec![
+        switch("build").help(
+            "Build the images on this machine and upload them. Builds the project's images, or --image from the \
+             Dockerfile in the current directory",
+        ),
+        switch("push").help("Upload the images from this machine's Docker. Only missing layers are transferred"),
+        Arg::new("allow-missing").long("allow-missing").value_name("NAME,...").action(ArgAction::Append).help(
+            "Update a Compose project although these variables or env_file files no longer supply a value; separate \
+             them with commas",
+        ),
+    ]
 }
 
 impl Parsed<Sending> {
     /// Adds these flags to the flags from a file.
     pub(in crate::cli) fn add_to(&self, mut flags: Flags) -> Flags {
-        for flag in ["variables", "allow-missing"] {
-            for value in self.values(flag) {
-                flags = flags.with(flag, value);
+        if self.has("variables") {
+            flags.set_variables(&self.paths("variables"));
+        }
+        for value in self.values("allow-missing") {
+            flags = flags.with("allow-missing", value);
+        }
+        for flag in ["build", "push"] {
+            if self.has(flag) {
+                flags = flags.with(flag, "");
             }
         }
-        ["build", "push"].into_iter().filter(|flag| self.has(flag)).fold(flags, |flags, flag| flags.with(flag, ""))
+        flags
     }
 }
 
@@ -96,7 +101,7 @@ pub(super) struct Add;
 
 impl Table for Add {
     fn arguments() -> Vec<Arg> {
-        under_headings(TABLE.iter().map(argument).chain(Sending::arguments()).collect())
+        under_headings(TABLE.iter().map(argument).chain(sending_arguments()).collect())
     }
 }
 
@@ -118,7 +123,7 @@ pub(super) struct Check;
 
 impl Table for Check {
     fn arguments() -> Vec<Arg> {
-        const PROJECT_FLAGS: [&str; 6] = ["on", "replicas", "mode", "mount", "publish", "env"];
+        const PROJECT_FLAGS: [&str; 7] = ["on", "replicas", "mode", "mount", "publish", "env", "variables"];
         let mut arguments = Vec::new();
         for field in &TABLE {
             if field.flag == "compose" {
@@ -132,7 +137,6 @@ impl Table for Check {
                 arguments.push(argument(field).requires("compose").hide(true));
             }
         }
-        arguments.push(variables_argument().requires("compose"));
         arguments.into_iter().map(|argument| argument.help_heading("Before add or adopt")).collect()
     }
 }

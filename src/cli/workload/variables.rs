@@ -55,7 +55,7 @@ pub(super) fn read_project(
 ) -> Result<ReadProject, Failure> {
     let compose_files = flags.compose();
     let recorded = origin.variables.as_ref();
-    let explicit: Vec<PathBuf> = flags.values("variables").into_iter().map(PathBuf::from).collect();
+    let explicit = flags.variables();
     let inherited = env::var(ENV_FILES).unwrap_or_default();
     let inherited: Vec<PathBuf> = inherited.split(',').filter(|path| !path.is_empty()).map(PathBuf::from).collect();
     let files = VariableFiles::choose(&compose_files, &explicit, &inherited, recorded)?;

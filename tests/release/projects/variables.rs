@@ -176,6 +176,29 @@ fn staging_keeps_its_own_variables_file() {
 }
 
 #[test]
+fn exported_file_names_the_variables_file() {
+    let Some(shop) = Project::new() else { return };
+    shop.write(".env", "DATABASE=production\n");
+    shop.write(".env.staging", "DATABASE=staging\n");
+    shop.define("image: 'web:1', environment: { URL: 'pg://$DATABASE' }");
+    shop.run("COMPOSE_ENV_FILES=.env.staging", ADD).done();
+    shop.postroad("", "export fleet").done();
+    for name in ["compose.yaml", ".env", ".env.staging"] {
+        shop.write(&format!("fleet/workloads/shop/{name}"), &fs::read_to_string(shop.path(name)).unwrap());
+    }
+    assert_eq!(shop.postroad("", "apply fleet --yes").done()["applied"], 0);
+
+    shop.run("", "stop shop").done();
+    shop.run("", "remove shop --yes").done();
+    shop.postroad("", "apply fleet --yes").done();
+    assert_eq!(shop.echo("$URL"), "pg://staging");
+    assert_eq!(shop.postroad("", "export fleet").done()["changed"], serde_json::json!([]));
+
+    shop.run("", "apply fleet/workloads/shop.toml --variables fleet/workloads/shop/.env --yes").done();
+    assert_eq!(shop.echo("$URL"), "pg://production");
+}
+
+#[test]
 fn adopted_project_keeps_the_sources_that_it_was_started_with() {
     let Some(shop) = Project::new() else { return };
     shop.define(FALLBACKS);

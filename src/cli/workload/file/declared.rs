@@ -170,7 +170,7 @@ fn draft_with_pinned_images(
         }
         let definition_base64 = draft.definition_base64.clone().unwrap_or_default();
         let request = endpoint::WORKLOAD_COMPARE.with(&before.name, &WorkloadDefinition { definition_base64 });
-        if client.send(request)?.data["is_same"] == true {
+        if !draft.has_new_variable_sources && client.send(request)?.data["is_same"] == true {
             draft.definition_base64 = None;
         }
         origin = Some(made_from);
@@ -186,7 +186,7 @@ fn draft_with_pinned_images(
     let data = old.mounts.iter().filter(|mount| mount.kind == MountKind::Data && origin.is_some());
     draft.kept_images.extend(data.map(|mount| mount.service.clone()));
     let mut rest = source.clone();
-    rest.values.retain(|flag_value| !["image", "compose", "host"].contains(&flag_value.flag));
+    rest.values.retain(|flag_value| !["image", "compose", "variables", "host"].contains(&flag_value.flag));
     images::resolve(context, &mut draft, &rest.given().into(), Some(before), true)?;
     let update = origin.map(|origin| Update::of(&client, &draft, old, &origin, &flags.compose())).transpose()?;
     Ok(Some((draft, update.unwrap_or_default())))

@@ -67,6 +67,28 @@ pub(super) const OPTIONS: &[Entry] = &[
     )
     .parameter("compose", ParameterKind::List, "The Compose files to run, as paths on the server's host"),
     Entry::new(
+        "variables",
+        "FILE",
+        Kind::Paths,
+        "Read a Compose project's variables from this file instead of .env, also in later updates; can be repeated \
+         [default: the workload's current file, or else COMPOSE_ENV_FILES]",
+        |_| Vec::new(),
+        |_, _| Ok(()),
+    )
+    .rules(&[Rule::NeedsRestart])
+    .applies(is_project)
+    .key(
+        Key::new(
+            "variables",
+            KeyKind::Words,
+            ".env.production",
+            "With compose: the file, or a list of files, that Compose reads instead of .env, relative to this file. If \
+             unset, an existing workload keeps its current file.",
+            "several environments often share one project directory",
+        )
+        .read(files),
+    ),
+    Entry::new(
         "kind",
         "KIND",
         Kind::Choice(&KINDS),

@@ -52,6 +52,18 @@ impl Flags {
         self.0.paths("compose").into_iter().map(Path::to_path_buf).collect()
     }
 
+    pub fn variables(&self) -> Vec<PathBuf> {
+        self.0.paths("variables").into_iter().map(Path::to_path_buf).collect()
+    }
+
+    /// Replaces the variables files.
+    pub fn set_variables(&mut self, paths: &[&Path]) {
+        self.0.remove_paths("variables");
+        for path in paths {
+            self.0.push_path("variables", path.to_path_buf());
+        }
+    }
+
     /// The values of a flag, in the order given.
     #[doc(hidden)]
     pub fn values(&self, flag: &str) -> Vec<&str> {
@@ -244,7 +256,7 @@ impl Flags {
     pub fn refuse_restart(&self, name: &Name, spec: &WorkloadSpec) -> Result<(), Failure> {
         let needs_restart =
             |flag: &&str| TABLE.iter().any(|field| field.flag == *flag && field.rules.contains(&Rule::NeedsRestart));
-        let sources = ["image", "compose", "publish"].into_iter().filter(|flag| self.has(flag));
+        let sources = ["image", "compose", "variables", "publish"].into_iter().filter(|flag| self.has(flag));
         export(spec).iter().map(|argument| argument.flag).chain(sources).find(needs_restart).map_or(Ok(()), |flag| {
             Err(Failure::usage(format!("--{flag} requires a restart, but adopt does not restart {name}"))
                 .hint(format!("Adopt it without --{flag}, then make that change with: postroad workload set {name}")))

@@ -59,7 +59,10 @@ impl VariableFiles {
         let requested = if explicit.is_empty() { inherited } else { explicit };
         if let Some(missing) = requested.iter().find(|path| !path.exists()) {
             let message = format!("the variables file {} does not exist", missing.display());
-            return Err(rejection(&message, "Correct the path, which is relative to the current directory"));
+            return Err(rejection(
+                &message,
+                "Correct the path. A flag is relative to the current directory, and a key to its file",
+            ));
         }
         let chosen = Self::new(&directory, requested);
         let Some(recorded) = recorded.filter(|_| explicit.is_empty()) else { return Ok(chosen) };
