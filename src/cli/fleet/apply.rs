@@ -81,7 +81,7 @@ impl Command {
         }
         let progress = ProgressOutput::new(context.style, context.global.json);
         progress.line(&output.human);
-        confirm(self.yes, &question(&plan))?;
+        confirm(self.yes, &question(&plan, self.yes)?)?;
         // Read the cluster again, because the confirmation or an image pull may have taken a long time.
         let before = &plan.cluster.configuration;
         let now = Configuration::read(&context.client()?)?;
@@ -261,14 +261,28 @@ fn printable_text(output: &Output) -> String {
     output.human.lines().map(printable).collect::<Vec<_>>().join("\n")
 }
 
-fn question(plan: &Plan) -> String {
-    let removed = plan.changes.iter().filter(|change| change.action == Action::Remove);
-    let removed: Vec<String> = removed.map(Change::title).collect();
-    if removed.is_empty() {
-        plan.summary()
-    } else {
-        format!("{}, which removes {}", plan.summary(), removed.join(", "))
+/// The only confirmation of the plan's losses. Fails before the first change if a loss cannot be confirmed.
+fn question(plan: &Plan, yes: bool) -> Result<String, Failure> {
+    let mut lines = Vec::new();
+    let mut removed = Vec::new();
+    for change in &plan.changes {
+        if change.action == Action::Remove {
+            removed.push(change.title());
+        }
+        if let Operation::Workload(prepared) = &change.operation {
+            let losses = prepared.losses_to_confirm(yes).map_err(|failure| Failure {
+                message: format!("{}: {}; nothing was applied", change.title(), failure.message),
+                ..failure
+            })?;
+            lines.extend(losses.iter().map(|loss| format!("{}: {loss}", change.title())));
+        }
     }
+    if removed.is_empty() {
+        lines.push(plan.summary());
+    } else {
+        lines.push(format!("{}, which removes {}", plan.summary(), removed.join(", ")));
+    }
+    Ok(lines.join("\n"))
 }
 
 const fn past_tense(change: &Change) -> &'static str {

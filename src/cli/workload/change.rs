@@ -305,7 +305,10 @@ pub(super) fn apply(
     let what = format!("workload {name} {}", if before.is_some() { "will change" } else { "will be added" });
     let changes = changes(before.as_ref().map(|before| &before.spec), spec, is_redefined);
     ProgressOutput::new(context.style, context.global.json).line(format!("{what}:\n{changes}{}", update.lines()));
-    confirm(yes, &what)?;
+    let mut question = mounts::losses_to_confirm(&draft, yes)?;
+    question.push(what);
+    confirm(yes, &question.join("\n"))?;
+    draft.are_losses_confirmed = true;
     mounts::create_sources(context, &mut draft, yes)?;
     urls::publish(context, &mut draft, &flags, before.as_ref(), Some(yes))?;
     let response = carry_out(&client, &steps)?;

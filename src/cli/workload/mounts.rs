@@ -212,16 +212,28 @@ pub(super) fn check_anchor(draft: &Draft, containers: &ContainerSpec) -> Result<
     Ok(anchor.check(&draft.name, spec.on.len(), spec.policy.replicas, has_slots)?)
 }
 
-/// Asks for confirmation if a service loses data or a mount loses files, then uploads file images and has the node create
-/// the new sources. Existing sources are never touched. For a preview, this only checks for obstacles.
-pub(super) fn create_sources(context: &Context, draft: &mut Draft, yes: bool) -> Result<(), Failure> {
-    let settled = std::mem::take(&mut draft.mounts);
-    if !settled.changed.is_empty() {
-        confirm(yes, &losses::question(&settled.changed))?;
-        draft.warnings.extend(settled.changed.iter().map(|loss| format!("{loss}; the old data remains on the node")));
+/// Lists the data and the files that a draft takes away, for a confirmation. Fails if this command cannot get it.
+pub(super) fn losses_to_confirm(draft: &Draft, yes: bool) -> Result<Vec<String>, Failure> {
+    let mut lines = Vec::new();
+    if !draft.mounts.changed.is_empty() {
+        lines.push(losses::question(&draft.mounts.changed));
     }
     if !draft.is_preview {
-        removals::require_consent(&draft.config_files, yes)?;
+        lines.extend(removals::to_confirm(&draft.config_files, yes)?);
+    }
+    Ok(lines)
+}
+
+/// Asks for confirmation of any losses that are not confirmed yet, then uploads file images and has the node create the
+/// new sources. Existing sources are never touched. For a preview, this only checks for obstacles.
+pub(super) fn create_sources(context: &Context, draft: &mut Draft, yes: bool) -> Result<(), Failure> {
+    let unconfirmed = if draft.are_losses_confirmed { Vec::new() } else { losses_to_confirm(draft, yes)? };
+    if !unconfirmed.is_empty() {
+        confirm(yes, &unconfirmed.join("\n"))?;
+    }
+    let settled = std::mem::take(&mut draft.mounts);
+    draft.warnings.extend(settled.changed.iter().map(|loss| format!("{loss}; the old data remains on the node")));
+    if !draft.is_preview {
         config::upload(context, draft)?;
     }
     // Without a node, all sources are `host` mounts, which each node checks during its preparation.

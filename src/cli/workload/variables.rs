@@ -1,7 +1,11 @@
 //! Reads a Compose project with the workload's own variables, and rejects an update that would take other values than
 //! the user intends.
 
-use std::{collections::BTreeSet, env, path::PathBuf};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    env,
+    path::PathBuf,
+};
 
 use data_encoding::BASE64;
 use postroad_api::{
@@ -18,11 +22,13 @@ use postroad_client::{
     plan::{draft::Draft, images::is_meant, update},
 };
 use postroad_cluster::{
+    id::Name,
     printable::printable,
     refusal::code,
     workload::container::{ContainerSpec, mount::MountOrigin},
 };
 use postroad_core::level::Level;
+use postroad_host::output::shell::quoted_path;
 use postroad_services::workload::docker::compose::{
     ENV_FILES, Tool, UpdateFacts, VariableFiles, record_variable_sources,
 };
@@ -65,6 +71,7 @@ pub(super) fn read_project(
     if description.definition.is_none() || !description.obstacles.is_empty() {
         return Ok(ReadProject { tool, description, built });
     }
+    draft.build_commands = build_commands(&draft.name, &compose_files, &description, &built);
     let usage = context.block_on(tool.variable_usage(&compose_files, &files, &description))?;
     usage.check_env_files()?;
     let builds = flags.has("build");
@@ -102,6 +109,24 @@ pub(super) fn read_project(
         ));
     }
     Ok(ReadProject { tool, description, built })
+}
+
+/// Covers the services in `built`, and those that only name one of their images.
+fn build_commands(
+    name: &Name,
+    compose_files: &[PathBuf],
+    project: &Description,
+    built: &BTreeSet<String>,
+) -> BTreeMap<String, String> {
+    let files: Vec<String> = compose_files.iter().map(|file| format!("--compose {}", quoted_path(file))).collect();
+    let command = format!("postroad workload set {name} {} --build", files.join(" "));
+    let mut commands = BTreeMap::new();
+    for (service, image) in &project.images {
+        if built.iter().any(|builder| project.images.get(builder) == Some(image)) {
+            commands.insert(service.clone(), command.clone());
+        }
+    }
+    commands
 }
 
 /// Adds the variable sources that a node found for a running project to the definition that the cluster will store.

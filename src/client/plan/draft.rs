@@ -1,6 +1,9 @@
 //! Builds a workload's desired spec (the draft) by merging flags or a file with the current spec.
 
-use std::{collections::BTreeSet, path::PathBuf};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    path::PathBuf,
+};
 
 use postroad_api::{
     Failure, Output,
@@ -46,6 +49,10 @@ pub struct Draft {
     #[doc(hidden)]
     pub mounts: Settled,
     pub config_files: ConfigFiles,
+    /// Whether the user has confirmed a plan that lists the data and the files that the draft takes away.
+    pub are_losses_confirmed: bool,
+    /// For each service whose image the project builds, the command that builds and deploys it.
+    pub build_commands: BTreeMap<String, String>,
     /// The references of the locally built images to push.
     #[doc(hidden)]
     pub built_images: BTreeSet<String>,
@@ -120,6 +127,8 @@ impl Draft {
             described: None,
             mounts: Settled::default(),
             config_files: ConfigFiles::default(),
+            are_losses_confirmed: false,
+            build_commands: BTreeMap::new(),
             built_images: BTreeSet::new(),
             kept_images: BTreeSet::new(),
             has_new_variable_sources: false,

@@ -210,7 +210,11 @@ pub fn kept_images(draft: &Draft) -> Vec<KeptImage> {
         if reference.contains('@') {
             continue;
         }
-        let how = format!("To update it: postroad workload set {} --image {reference}", draft.name);
+        // No host or registry has a newer version of an image that was built and pushed.
+        let how = match draft.build_commands.get(service) {
+            Some(command) if image.upstream.is_none() => format!("To update it: {command}"),
+            _ => format!("To update it: postroad workload set {} --image {reference}", draft.name),
+        };
         let message = printable(&format!("{service} keeps its current image of {reference}. {how}")).into_owned();
         kept.push(KeptImage { service: service.clone(), reference: reference.clone(), message });
     }

@@ -8,6 +8,7 @@ use postroad_test_support::{
     engines::{EngineEnv, engine::compose_tool, image::Image},
     hosts::CommandOutput,
     releases::{Release, switch},
+    streams::Terminal,
 };
 use rustix::process::Signal;
 
@@ -134,6 +135,34 @@ fn files_that_a_fresh_clone_does_not_have_are_not_dropped_without_consent() {
         workload(&env, &format!("set shop {files} --yes")).done();
         assert_eq!(inside(&env, 0, "test ! -e old; cat tls.key"), "one");
     }
+}
+
+#[test]
+fn fleet_checks_removed_files_before_any_change_and_asks_once() {
+    let Some(env) = new_env(1) else { return };
+    edit(&env, "git init --quiet; echo '*.key' >.gitignore; echo one | tee site/index.html site/tls.key");
+    let compose = env.hosts.path("shop/compose.yaml");
+    let db = "image: 'web:1', build: ., pull_policy: never, volumes: [/data]";
+    let web = "image: 'web:1', volumes: ['./site:/www:ro']";
+    fs::write(&compose, format!("services: {{ db: {{ {db} }}, web: {{ {web} }} }}")).unwrap();
+    workload(&env, &format!("add shop --compose {} {SERVED}", compose.display())).done();
+    let fleet = env.hosts.path("fleet").display().to_string();
+    env.hosts.cli(0, &format!("export {fleet}")).done();
+    edit(&env, &format!("rm site/tls.key; ln -s $PWD {fleet}/workloads/shop"));
+    let first = "[workload]\nname = 'first'\nimage = 'web:1'\non = 'ams-1'\nmode = 'available'\n";
+    fs::write(format!("{fleet}/workloads/first.toml"), first).unwrap();
+
+    let output = env.hosts.cli(0, &format!("apply {fleet} --yes"));
+    output.failed(3, "MOUNT_FILES_MISSING");
+    workload(&env, "show first").failed(3, "WORKLOAD_UNKNOWN");
+    let plan = env.hosts.cli(0, &format!("plan {fleet}")).text;
+    assert!(plan.contains("compose.yaml --build") && !plan.contains("--image"), "{plan}");
+
+    let mut terminal = Terminal::start(env.hosts.command(0, &["apply", &fleet]));
+    terminal.shows("Git ignores ./site/tls.key");
+    terminal.types("yes\n");
+    terminal.ends_with(0);
+    assert_eq!(inside(&env, 0, "test ! -e tls.key; cat index.html"), "one");
 }
 
 #[test]

@@ -229,13 +229,20 @@ pub(in crate::cli) fn arguments(
 }
 
 impl Prepared {
-    /// Creates the workload's prerequisites, prompting if needed. Returns its draft and its current state.
+    /// Lists what the change takes away, for the confirmation of the plan. Fails if this command cannot get it.
+    pub(in crate::cli) fn losses_to_confirm(&self, yes: bool) -> Result<Vec<String>, Failure> {
+        mounts::losses_to_confirm(&self.draft, yes)
+    }
+
+    /// Creates the workload's prerequisites once the plan is confirmed, prompting if needed. Returns its draft and its
+    /// current state.
     pub(super) fn create_prerequisites(
         self,
         context: &Context,
         yes: bool,
     ) -> Result<(Draft, Option<Workload>), Failure> {
         let Self { mut draft, before, flags, .. } = self;
+        draft.are_losses_confirmed = true;
         mounts::create_sources(context, &mut draft, yes)?;
         // Confirming a plan does not accept an ACME CA's terms, so those need a separate prompt. With `--yes`, the user
         // expects no prompt, so none is shown.

@@ -30,7 +30,7 @@ use postroad_cluster::{
 use postroad_services::workload::docker::images::files::pack;
 
 use super::{containers, run_storage_task};
-use crate::cli::{confirm, passphrase};
+use crate::cli::passphrase;
 
 /// The size limit for a host's list of names. A mount has at most a million files.
 const NAMES_BYTES_MAX: usize = 256 << 20;
@@ -158,18 +158,16 @@ fn ignored_by_git(root: &Path, paths: &BTreeSet<String>) -> Option<BTreeSet<Stri
     Some(String::from_utf8_lossy(&output.ok()?.stdout).split_terminator('\0').map(str::to_owned).collect())
 }
 
-/// Fails unless the user agrees to remove the files.
-pub(super) fn require_consent(files: &ConfigFiles, yes: bool) -> Result<(), Failure> {
-    if files.removed.is_empty() {
-        return Ok(());
-    }
-    let removed = files.removed.join("\n");
+/// Returns the lines that the user must confirm. Fails if they need a terminal, and the command will not prompt.
+pub(super) fn to_confirm(files: &ConfigFiles, yes: bool) -> Result<Vec<String>, Failure> {
+    let mut lines = files.removed.clone();
     if files.ignored.is_empty() {
-        return confirm(yes, &removed);
+        return Ok(lines);
     }
     let ignored = some(&files.ignored);
     if !yes && passphrase::is_interactive() {
-        return confirm(false, &format!("{removed}\nGit ignores {ignored}, so this checkout may be incomplete"));
+        lines.push(format!("Git ignores {ignored}, so this checkout may be incomplete"));
+        return Ok(lines);
     }
     let message = format!("this update would remove files that Git ignores and this checkout does not have: {ignored}");
     Err(Failure::refused("MOUNT_FILES_MISSING", message).hint(
