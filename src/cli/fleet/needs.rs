@@ -78,9 +78,9 @@ impl Prerequisites {
                         .insert(format!("{name}: {}, with the {dotenv} and env_file that it reads", in_fleet(file)));
                 }
                 let profiles = origin.profiles.iter().cloned().collect::<Vec<_>>().join(",");
-                needs.notes.extend(
-                    (!profiles.is_empty()).then(|| format!("{name} needs COMPOSE_PROFILES={profiles} in its {dotenv}")),
-                );
+                if !profiles.is_empty() {
+                    needs.notes.insert(format!("{name} needs COMPOSE_PROFILES={profiles} in its {dotenv}"));
+                }
                 if !origin.follows_start_first {
                     needs.notes.insert(format!(
                         "{name} ignores any start-first in its Compose files, but would follow it on a new cluster"

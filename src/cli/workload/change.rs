@@ -369,7 +369,9 @@ fn confirm_rollback(context: &Context, name: &Name, revision: Option<u32>) -> Re
         confirm(false, &question)?;
     }
     // A script gets a warning with the result instead.
-    if let Some(question) = secrets::rollback_question(&history, target).filter(|_| passphrase::is_interactive()) {
+    if passphrase::is_interactive()
+        && let Some(question) = secrets::rollback_question(&history, target)
+    {
         confirm(false, &question)?;
     }
     Ok(Some(target))

@@ -19,8 +19,10 @@ pub(super) const OPTIONS: &[Entry] = &[Entry::new(
     |spec, text| {
         let (ports, access) = answer(text)?;
         if let Some(containers) = &mut spec.containers {
-            containers.port_access.remove(&ports.to_string());
-            containers.port_access.extend(access.map(|access| (ports.to_string(), access)));
+            match access {
+                Some(access) => containers.port_access.insert(ports.to_string(), access),
+                None => containers.port_access.remove(&ports.to_string()),
+            };
         }
         Ok(())
     },

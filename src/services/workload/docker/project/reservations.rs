@@ -33,7 +33,10 @@ use crate::workload::docker::{
 
 /// Returns the workload for which a listed container reserves its name, if it is one of this node's placeholders.
 pub(super) fn reserved_for<'a>(listed: &'a Value, names: &Names) -> Option<&'a str> {
-    listed["Labels"][RESERVED_FOR].as_str().filter(|_| label(listed, OWNER) == names.owner())
+    if label(listed, OWNER) != names.owner() {
+        return None;
+    }
+    listed["Labels"][RESERVED_FOR].as_str()
 }
 
 /// Returns the names to reserve for a plan. `node_mounts` is where the node keeps relative bind mounts.

@@ -65,7 +65,10 @@ impl VariableFiles {
             ));
         }
         let chosen = Self::new(&directory, requested);
-        let Some(recorded) = recorded.filter(|_| explicit.is_empty()) else { return Ok(chosen) };
+        if !explicit.is_empty() {
+            return Ok(chosen);
+        }
+        let Some(recorded) = recorded else { return Ok(chosen) };
         let kept = Self { names: recorded.files.clone(), ..chosen.clone() };
         if !inherited.is_empty() && chosen != kept {
             let message = format!(

@@ -114,8 +114,10 @@ impl VariableUsage {
 
     /// The missing environment files that may have supplied a changed setting.
     fn missing_files_of(&self, difference: &Difference) -> Vec<String> {
-        let files = self.services.get(&difference.service).filter(|_| self.env_file_variable(difference).is_some());
-        let names = files.into_iter().flat_map(|files| &files.names);
+        if self.env_file_variable(difference).is_none() {
+            return Vec::new();
+        }
+        let names = self.services.get(&difference.service).into_iter().flat_map(|files| &files.names);
         names.filter(|(_, has_content)| !**has_content).map(|(name, _)| name.clone()).collect()
     }
 
