@@ -17,7 +17,7 @@ use postroad_cluster::{
     workload::{Mode, WorkloadKind, container::mount::MountKind},
 };
 
-use super::{Report, finding, has_no_failover};
+use super::{Report, finding, promises::has_no_failover};
 
 const UPDATE_GAP: &str = "AVAILABILITY_UPDATE_GAP";
 

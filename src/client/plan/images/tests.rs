@@ -1,6 +1,6 @@
 //! Tests which host pins or receives an image, and which host's result is trusted.
 
-use super::{super::jobs::tests::page, source::choose, *};
+use super::{super::jobs::tests::page, pinning::with_requested_name, source::choose, *};
 
 #[test]
 fn plain_node_cannot_substitute_the_image_for_a_name_or_digest() {
