@@ -142,13 +142,15 @@ fn is_about_file(failure: &Failure) -> bool {
 /// Converts a failure to prepare a workload into an error in its file. The error points to `image` or `compose`, unless
 /// the failure mentions another key.
 fn workload_error(source: &Source, failure: &Failure) -> ConfigError {
-    let hint = failure.hint.as_deref().unwrap_or_default();
+    // An error in a file has one line for its hint.
+    let hint: Vec<&str> = failure.hint.iter().flat_map(|hint| hint.lines()).map(str::trim).collect();
+    let hint = hint.join(" ");
     let origin = || source.all("image").chain(source.all("compose")).next();
-    let is_origin_error = ["IMAGE", "COMPOSE"].iter().any(|word| failure.code.contains(word));
-    let flag_value = source.guess_value(&failure.message, "").filter(|_| !is_origin_error).or_else(origin);
+    let is_origin_error = ["IMAGE", "COMPOSE", "MOUNT_KIND_REQUIRED"].iter().any(|word| failure.code.contains(word));
+    let flag_value = if is_origin_error { origin() } else { source.guess_value(&failure.message, "").or_else(origin) };
     flag_value.map_or_else(
         || located(source, failure),
-        |flag_value| source.error(Some(flag_value), &format!("{} ({})", failure.message, failure.code), hint),
+        |flag_value| source.error(Some(flag_value), &format!("{} ({})", failure.message, failure.code), &hint),
     )
 }
 

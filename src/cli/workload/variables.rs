@@ -102,7 +102,7 @@ pub(super) fn read_project(
         }
         description.variables = Some(sources);
         record_variable_sources(&mut description);
-    } else if !explicit.is_empty() && sources.files != current.files {
+    } else if !explicit.is_empty() && !draft.is_declared && sources.files != current.files {
         draft.warnings.push(format!(
             "--variables applies only to this command. A workload keeps its file once an operator deploys it in a \
              cluster at format level {RECORD_LEVEL}"

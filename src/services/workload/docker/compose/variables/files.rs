@@ -123,7 +123,8 @@ impl VariableFiles {
             self.describe()
         );
         let hint = format!(
-            "To keep them, run workload set or workload apply with {}. If the new values are intended, use {}",
+            "To keep them, run workload set or workload apply with {}, or set the key variables in the workload's file. If \
+             the new values are intended, use {}",
             better.flags(),
             self.flags()
         );
