@@ -14,6 +14,7 @@ use postroad_api::{
     types::{UpdateConfirmed, UpdateRetry},
 };
 use postroad_cluster::update::record::no_run;
+use postroad_core::level::Level;
 use postroad_host::output::{errors::Failure, result::Output};
 
 use self::follow::Follow;
@@ -135,7 +136,12 @@ impl Command {
                 )
             }
             Verb::Confirm { yes } => {
-                confirm_change(context, *yes, "you will no longer be able to roll back the latest update")?;
+                let what = "you will no longer be able to roll back the latest update";
+                if context.call(endpoint::UPDATE_PAGE.request())?.0.level < Level::NEWEST {
+                    confirm(*yes, what)?;
+                } else {
+                    confirm_change(context, *yes, what)?;
+                }
                 let (UpdateConfirmed { before, level }, mut output) =
                     context.call(endpoint::UPDATE_CONFIRM.request())?;
                 let change = if level > before { "was raised to" } else { "stays at" };

@@ -24,6 +24,7 @@ use postroad_cluster::{
         record::{Options, RunState, Target},
     },
 };
+use postroad_core::level::Level;
 use postroad_host::output::errors::Failure;
 use tokio::time::timeout;
 
@@ -178,14 +179,19 @@ impl ApiState {
 
     async fn update_confirm(&self, _: &ApiRequest) -> ApiResult {
         let (state, warnings) = self.state().await?;
-        if let Some(refusal) = self.update_refusal(&state, UpdateAction::Confirm) {
-            return Err(refusal.into());
-        }
+        let is_manual = match self.update_refusal(&state, UpdateAction::Confirm) {
+            None => false,
+            // A manual upgrade leaves no update to confirm, but its level still has to be raised.
+            Some(refusal) if refusal.code == code::UPDATE_NONE && state.level < Level::NEWEST => true,
+            Some(refusal) => return Err(refusal.into()),
+        };
         // The level is raised before the confirmation. If a node prevents that, the update can still be rolled back.
-        let is_finished = state.updates.run.as_ref().is_some_and(|run| run.state == RunState::Finished);
+        let is_finished = is_manual || state.updates.run.as_ref().is_some_and(|run| run.state == RunState::Finished);
         let (before, level) =
             if is_finished { self.service()?.raise_level().await? } else { (state.level, state.level) };
-        self.propose(Action::Capability(UpdateAction::Confirm.into())).await?;
+        if !is_manual {
+            self.propose(Action::Capability(UpdateAction::Confirm.into())).await?;
+        }
         Ok(endpoint::UPDATE_CONFIRM.answer(&UpdateConfirmed { before, level }).warn(warnings))
     }
 }

@@ -225,7 +225,7 @@ fn mounts_from_release_0_5_0_stay_data_until_they_are_declared() {
     set("").failed(3, "MOUNT_KIND_REQUIRED");
     set("--mount ./site=config --yes").failed(3, "LEVEL_TOO_LOW");
     assert!(!env.hosts.path("data-0/engine/images/files").exists());
-    env.hosts.until(0, "node raise-level --yes", |_| true);
+    env.hosts.until(0, "update confirm --yes", |_| true);
     set("--mount ./site=config --yes").done();
     assert_eq!(inside(&env, 0, "cat index.html"), "two");
 }
