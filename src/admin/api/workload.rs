@@ -1,7 +1,7 @@
 //! Handlers for `/api/workloads`, which manage workloads and their placement, and for draining nodes.
 
 use postroad_actors::{
-    control::{secret_keys, secrets},
+    control::secrets,
     status::Status,
     workload::status::{RolloutStatus, WorkloadStatus},
 };
@@ -25,7 +25,7 @@ use postroad_cluster::{
         timeline::TIMELINE_LEVEL,
     },
 };
-use postroad_core::{collect::Collect as _, level::Level};
+use postroad_core::collect::Collect as _;
 use postroad_host::output::errors::Failure;
 use postroad_trust::SecretValue;
 use serde_json::json;
@@ -41,6 +41,7 @@ use super::{
 mod backups;
 mod comparison;
 mod data;
+mod definitions;
 mod immovable;
 mod refilled;
 mod rehearsal;
@@ -228,27 +229,6 @@ impl ApiState {
         self.upsert_workload(call, name, spec, changed, wanted.definition_base64.as_deref(), None).await
     }
 
-    /// The CLI of release 0.3.0 drops the record of the files that updates deployed to relative mounts. The host would
-    /// take that for a rollback, and restore the files from before the first update.
-    async fn check_no_deployed_files(&self, state: &ClusterState, record: &WorkloadRecord) -> Result<(), Failure> {
-        let stored = self.stored_definition(state, record).await;
-        if stored.is_some_and(|stored| !comparison::deployed_files(stored.expose()).is_empty()) {
-            let message = "this command is too old, and would revert the files that were deployed to relative mounts";
-            return Err(Failure::refused("COMMAND_TOO_OLD", message).hint("Use the same release as the node"));
-        }
-        Ok(())
-    }
-
-    async fn stored_definition(&self, state: &ClusterState, record: &WorkloadRecord) -> Option<SecretValue> {
-        self.open_definition(state, record.spec.program.definition()).await
-    }
-
-    async fn open_definition(&self, state: &ClusterState, version: Option<Version>) -> Option<SecretValue> {
-        let sealed = version.and_then(|at| state.workloads.definitions.get(&at));
-        secret_keys::fetch_missing(self.control()).await;
-        sealed.and_then(|sealed| self.context().open(sealed))
-    }
-
     /// Adds or changes a workload. A container definition is encrypted before it is written to the log.
     async fn upsert_workload(
         &self,
@@ -280,34 +260,6 @@ impl ApiState {
         let proposal = Action::Capability(action.clone().into());
         self.check_listeners(&state, &proposal, listeners, |address| is_shared(&consumers, address)).await?;
         self.change_workload(call, action, name).await
-    }
-
-    /// Compares a definition with the workload's stored definition. With `revision=N`, the definition of that
-    /// revision takes the place of the submitted one. No route returns values from a stored definition, except for paths
-    /// inside the workload's data.
-    async fn workload_compare(&self, call: &ApiRequest) -> ApiResult {
-        let mut wanted = definition(&call.read(endpoint::WORKLOAD_COMPARE)?.definition_base64)?;
-        let (state, _) = self.state().await?;
-        let (_, record) = find(&state, &call.parameter)?;
-        let filters = call.filters();
-        if let Ok(number) = filters.get("revision").parse() {
-            let version = record.history().revision(number).and_then(|revision| revision.template.program.definition());
-            wanted = self.open_definition(&state, version).await.unwrap_or(wanted);
-        }
-        let stored = self.stored_definition(&state, record).await;
-        let mut compared =
-            stored.as_ref().map_or_default(|stored| comparison::compare(stored.expose(), wanted.expose()));
-        if filters.get("paths") == "1"
-            && let Some(stored) = &stored
-            && let Some(containers) = &record.spec.program.containers
-        {
-            compared.stored_paths = comparison::path_settings(stored.expose(), &containers.mounts);
-            compared.submitted_paths = comparison::path_settings(wanted.expose(), &containers.mounts);
-        }
-        if state.level < Level(4) {
-            compared.services = None;
-        }
-        Ok(data(json!(compared)))
     }
 
     async fn workload_release(&self, call: &ApiRequest) -> ApiResult {

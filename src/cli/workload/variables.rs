@@ -77,9 +77,14 @@ pub(super) fn read_project(
     let builds = flags.has("build");
     if let Some(before) = before {
         let overwritten = overwritten_settings(client, before, &description)?;
-        if recorded.is_none() && explicit.is_empty() && inherited.is_empty() && !overwritten.is_empty() {
-            // Nothing records which file the workload came from, so look for a file that fits it better than `.env`.
-            for other in files.alternatives() {
+        let is_file_known = recorded.is_some() && !origin.inherits_variables;
+        if !is_file_known && explicit.is_empty() && inherited.is_empty() && !overwritten.is_empty() {
+            // Nothing records which file the current values came from, so look for a file that fits them better.
+            let mut others = files.alternatives();
+            if origin.inherits_variables {
+                others.push(VariableFiles::choose(&compose_files, &[], &[], None)?);
+            }
+            for other in others {
                 let tool = tool.with_variable_files(other.paths());
                 let (read, _) = context.block_on(async { Ok(tool.read_project(&compose_files, origin).await) })?;
                 if read.definition.is_some() && overwritten_settings(client, before, &read)?.len() < overwritten.len() {

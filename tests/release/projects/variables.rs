@@ -249,4 +249,9 @@ fn workload_from_the_previous_release_keeps_its_values_before_and_after_the_leve
     shop.write(".env", &staging.replace("staging", "production"));
     shop.run("", SET).done();
     assert_eq!(shop.echo("$KEY"), "staging");
+
+    // The first revision has no record, but the workload still keeps its file.
+    shop.run("", "rollback shop 1 --yes").done();
+    shop.remove(".env.staging");
+    shop.assert_rejected("", SET, ".env.staging, which does not exist");
 }

@@ -45,6 +45,9 @@ pub struct Origin {
     /// Where the project's values came from. `None` in definitions that were stored below format level 6.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub variables: Option<VariableSources>,
+    /// Whether `variables` comes from another revision, because this definition has no record. It is never stored.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub inherits_variables: bool,
 }
 
 /// The variables and files that supplied a project's values. A file name is relative to the project's directory, unless

@@ -10,7 +10,7 @@ use std::{
 use data_encoding::BASE64;
 use flate2::read::DeflateDecoder;
 use postroad_api::types::{
-    comparison::{Comparison, Difference, FORWARDED_VARIABLE, KeyChange, Origin},
+    comparison::{Comparison, Difference, FORWARDED_VARIABLE, KeyChange, Origin, VariableSources},
     overlap::read_traits,
     path_settings::{PathSettings, ServicePaths},
     ports::{self, PortRange},
@@ -58,6 +58,10 @@ pub(super) fn compare(stored: &[u8], wanted: &[u8]) -> Comparison {
 /// names.
 pub(super) fn is_from_release_0_3(definition: &[u8]) -> bool {
     project(definition).is_some_and(|mut project| take_origin(&mut project).container_names.is_none())
+}
+
+pub(super) fn variable_sources(definition: &[u8]) -> Option<VariableSources> {
+    take_origin(&mut project(definition)?).variables
 }
 
 /// Returns the fingerprints of the files that release 0.4.0 or 0.5.0 wrote into relative mounts, by mount source.

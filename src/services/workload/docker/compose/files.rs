@@ -60,6 +60,7 @@ impl Tool {
                     container_names,
                     follows_start_first: true,
                     variables: None,
+                    inherits_variables: false,
                     ..origin
                 };
                 let mut project = Project { origin, ..project };
