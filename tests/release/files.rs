@@ -5,6 +5,7 @@ use std::{env, fs, process::Command};
 use postroad_test_support::{
     engines::{EngineEnv, engine::compose_tool, image::Image},
     hosts::CommandOutput,
+    releases::{self, Release},
 };
 use serde_json::{Value, json};
 
@@ -172,4 +173,21 @@ fn a_machine_without_a_node_applies_a_project_that_only_it_can_build() {
     assert!(inside(&env, "web", "cat /built").starts_with("FROM base:1"));
     assert_eq!(run("plan f --prune").done()["changes"], json!([]));
     assert_eq!(run("export f").done()["changed"], json!([]));
+}
+
+#[test]
+fn export_writes_the_stop_timeout_of_a_container_from_the_previous_release() {
+    let Some(mut env) = EngineEnv::new(1) else { return };
+    env.hosts.programs.fill(Release::PREVIOUS.program());
+    env.start_fleet();
+    env.load(&Image::web("web:1", "one"));
+    env.hosts.cli(0, "workload add box --image web:1 --on ams-1 --prove-after 0").done();
+    releases::switch(&mut env.hosts, 0, Release::This);
+    env.hosts.until(0, "node raise-level --yes", |_| true);
+    let fleet = env.hosts.path("fleet").display().to_string();
+    env.hosts.cli(0, &format!("export {fleet}")).done();
+    let file = fs::read_to_string(format!("{fleet}/workloads/box.toml")).unwrap();
+    assert!(file.contains("stop_timeout_seconds = 30"), "{file}");
+    assert_eq!(env.hosts.cli(0, &format!("plan {fleet}")).done()["changes"], json!([]));
+    assert_eq!(env.hosts.cli(0, &format!("export {fleet}")).done()["changed"], json!([]));
 }

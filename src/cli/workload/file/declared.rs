@@ -11,7 +11,7 @@ use postroad_client::{
     Client,
     options::{
         Argument,
-        workload::{Flags, export},
+        workload::{Flags, data::has_data, export},
     },
     plan::{
         Present, Step, Wanted,
@@ -25,7 +25,10 @@ use postroad_client::{
 };
 use postroad_cluster::{
     id::Name,
-    workload::container::{ContainerSpec, mount::MountKind},
+    workload::{
+        container::{ContainerSpec, mount::MountKind},
+        limits::STOP_TIMEOUT_SECONDS,
+    },
 };
 use postroad_services::workload::docker::definition::service_with_port;
 
@@ -62,6 +65,11 @@ pub(in crate::cli) fn portable_arguments(workload: &Workload) -> Vec<Argument> {
     }
     if workload.status.as_ref().is_some_and(|status| status.is_root_by_default) {
         spec.process.user = Some("root".to_owned());
+    }
+    // A new container without data would get a shorter timeout.
+    let is_plain_image = spec.containers.as_ref().is_some_and(|containers| containers.definition.is_none());
+    if is_plain_image && !has_data(&spec) && workload.default_stop_timeout_seconds.is_none() {
+        spec.stop_timeout_seconds.get_or_insert(STOP_TIMEOUT_SECONDS);
     }
     export(&spec)
 }
@@ -218,10 +226,12 @@ pub(in crate::cli) fn arguments(
         new.mounts.clone_from(&old.mounts);
     }
     draft.settle_failover(&flags, Some(before));
-    // An export writes the user into a file that only inherits it.
+    // An export writes the user and the stop timeout into a file that only inherits them.
     let user = draft.spec.process.user.clone();
+    let stop_timeout_seconds = draft.spec.stop_timeout_seconds;
     inherit(&mut draft, Some(before))?;
     draft.spec.process.user = user;
+    draft.spec.stop_timeout_seconds = stop_timeout_seconds;
     let mut arguments = export(&draft.spec);
     arguments.extend(flags.values("url").into_iter().filter(|_| !has_urls).map(|url| Argument::new("url", url)));
     arguments.extend(flags.image().map(|image| Argument::new("image", image)));
