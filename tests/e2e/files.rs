@@ -308,7 +308,7 @@ fn error_in_any_file_reports_line_and_key_and_nothing_is_applied() {
     let port = free_ports(1)[0];
     write(&hosts, "f/links/a.toml", link("a", port));
     let before = audit(&hosts);
-    let job = |lines: &str| format!("[workload]\nname = \"b\"\nrun = \"/a\"\n{lines}\n");
+    let job = |lines: &str| format!("[workload]\nname = \"b\"\nrun = \"/a\"\n{lines}\n{}", own_user::key());
     for (file, text, expected) in [
         ("links/b.toml", link("a", 1), "b.toml:2:8: link.name: the name a is already used in f/links/a.toml"),
         ("links/b.toml", link("b", port), "b.toml:5:9: from.fra-1: "),
