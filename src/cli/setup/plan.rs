@@ -258,8 +258,12 @@ fn place(
 ) -> Result<Host, Failure> {
     let target = &inspected.target;
     let facts = &inspected.facts;
-    let wipe = "systemctl disable --now postroad && mv /var/lib/postroad /var/lib/postroad.old";
-    let warning = "Keep the moved directory, because it contains your projects' data from /var/lib/postroad/mounts";
+    // `systemctl disable` fails if the service does not exist, as after `uninstall`.
+    let stop = if facts.has("unit") || facts.has("active") { "systemctl disable --now postroad && " } else { "" };
+    let wipe = format!("{stop}mv /var/lib/postroad /var/lib/postroad.old");
+    let warning = "Keep the moved directory, because it contains your projects' data from /var/lib/postroad/mounts. If \
+                   projects in /var/lib/postroad/exported are running, stop them first, and update the paths in their \
+                   Compose files afterwards";
     let member = facts.membership().map_err(|why| {
         let hint = format!("If you no longer need its node, run this on the host: {wipe}. {warning}");
         unsuitable_host(inspected, &format!("may already belong to a cluster: {why}"), &hint)

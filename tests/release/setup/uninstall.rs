@@ -126,4 +126,9 @@ fn outdated_context_learns_the_replaced_host_and_no_hint_removes_its_node() {
             "{server}"
         );
     }
+
+    let rejected = datacenter.attempt(LAPTOP, &format!("postroad setup quay root@par-1 {UNATTENDED}")).printed();
+    let advice = rejected.split_once("run this on the host: ").and_then(|(_, rest)| rest.split_once(". Keep"));
+    datacenter.run("par-1", advice.unwrap_or_else(|| panic!("{rejected}")).0);
+    datacenter.run("par-1", "test ! -e /var/lib/postroad");
 }
