@@ -74,6 +74,7 @@ pub(super) fn read_project(
     draft.build_commands = build_commands(&draft.name, &compose_files, &description, &built);
     let usage = context.block_on(tool.variable_usage(&compose_files, &files, &description))?;
     usage.check_env_files()?;
+    context.block_on(tool.check_shell_overrides(&compose_files, &usage))?;
     let builds = flags.has("build");
     if let Some(before) = before {
         let overwritten = overwritten_settings(client, before, &description)?;

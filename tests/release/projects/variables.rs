@@ -161,6 +161,8 @@ fn staging_keeps_its_own_variables_file() {
     shop.run("", SET).done();
     assert_eq!(shop.echo("$DATABASE $URL"), "staging pg://staging");
     shop.assert_rejected("COMPOSE_ENV_FILES=.env", SET, "--variables .env");
+    shop.assert_rejected("DATABASE=production", SET, "unset DATABASE");
+    shop.run("DATABASE=staging", SET).done();
 
     shop.remove(".env.staging");
     shop.assert_rejected("", SET, ".env.staging, which does not exist");

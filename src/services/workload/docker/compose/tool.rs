@@ -59,6 +59,8 @@ pub struct Tool {
     variable_files: Vec<PathBuf>,
     /// The variables that are set to an empty value while reading a project.
     empty_variables: Vec<String>,
+    /// The variables of the shell that the tool does not see while reading a project.
+    hidden_variables: Vec<String>,
 }
 
 /// An error from running the tool. The messages never contain values from a project's files.
@@ -79,7 +81,13 @@ pub(super) const INSTALL: &str = "Install Docker Compose 2 or later, or set work
 
 impl Tool {
     pub const fn new(configured: Option<PathBuf>) -> Self {
-        Self { configured, is_remote: false, variable_files: Vec::new(), empty_variables: Vec::new() }
+        Self {
+            configured,
+            is_remote: false,
+            variable_files: Vec::new(),
+            empty_variables: Vec::new(),
+            hidden_variables: Vec::new(),
+        }
     }
 
     /// Sets whether the tool runs on a machine outside the cluster. If it does, that machine's proxy settings are not
@@ -99,6 +107,11 @@ impl Tool {
     /// Returns a tool that reads projects with an empty value in each of these variables.
     pub(super) fn with_empty_variables(&self, empty_variables: Vec<String>) -> Self {
         Self { empty_variables, ..self.clone() }
+    }
+
+    /// Returns a tool that reads projects without these variables of the shell.
+    pub(super) fn with_hidden_variables(&self, hidden_variables: Vec<String>) -> Self {
+        Self { hidden_variables, ..self.clone() }
     }
 
     /// The options that select the variables files.
@@ -155,6 +168,9 @@ impl Tool {
         } else {
             let kept = ["HOME", "PATH"].into_iter().filter_map(|name| Some((name, env::var_os(name)?)));
             command.env_clear().envs(kept);
+        }
+        for name in &self.hidden_variables {
+            command.env_remove(name);
         }
         command.envs(self.empty_variables.iter().map(|name| (name, "")));
         command.env_remove("DOCKER_CONTEXT").env("DOCKER_HOST", "unix:///dev/null").args(words);

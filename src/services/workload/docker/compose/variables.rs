@@ -6,9 +6,11 @@
 //! - `template`: the project before interpolation, and the variables that each setting depends on
 //! - `usage`: asks Compose which of those variables have a value
 //! - `missing`: rejects an update that has lost a variable or a file
+//! - `overrides`: rejects a shell variable that overrides the workload's own file
 
 mod files;
 mod missing;
+mod overrides;
 mod references;
 mod template;
 mod usage;
