@@ -228,7 +228,10 @@ impl Export<'_> {
         };
         let mut files = listed("compose");
         let listed_variables = listed("variables");
+        let required = source.iter().flat_map(|source| source.all("require-variables"));
+        let mut required: BTreeSet<String> = required.map(|flag_value| flag_value.value.clone()).collect();
         if let Some(old) = &mut old {
+            old.extend(required.iter().map(|name| Argument::new("require-variables", name)));
             old.extend(files.iter().map(|file| Argument::new("compose", file)));
             old.extend(listed_variables.iter().map(|file| Argument::new("variables", file)));
         }
@@ -244,6 +247,12 @@ impl Export<'_> {
                 None => listed_variables,
             };
             new.extend(variables.iter().map(|file| Argument::new("variables", file)));
+            if let Some(recorded) = &origin.variables {
+                required = recorded.names.union(&recorded.env_files).cloned().collect();
+                // The key cannot express such a file name.
+                required.retain(|name| !name.contains([' ', ',']));
+            }
+            new.extend(required.iter().map(|name| Argument::new("require-variables", name)));
             project = Some(Project { files, variables, origin });
         }
         let old = old.map(|old| forms::entries(&FORM, &old));

@@ -228,7 +228,7 @@ mod tests {
             let flag = field.flag;
             let example = example(field);
             // These flags need the hosts, and do not change a workload on their own.
-            let is_for_host = ["image", "compose", "variables", "host", "url"].contains(&flag);
+            let is_for_host = ["image", "compose", "variables", "require-variables", "host", "url"].contains(&flag);
             let (source, before) = [("run", "/srv/a"), ("image", "a:1"), ("compose", "a.yaml")]
                 .map(|(flag, value)| vec![Argument::new(flag, value), Argument::new("on", "any")])
                 .map(|source| (source.clone(), added(&flags(&written(&source)))))

@@ -15,7 +15,8 @@ const HEADINGS: [(&str, &[&str]); 9] = [
     ("How to reach it", &["url", "port", "service"]),
     ("Where to run it", &["on", "replicas"]),
     ("Variables, secrets and limits", &[
-        "variables", "allow-missing", "env", "env-file", "secret-env", "secret-file", "memory", "cpu", "tasks",
+        "variables", "require-variables", "allow-missing", "env", "env-file", "secret-env", "secret-file", "memory",
+        "cpu", "tasks",
     ]),
     ("Health", &[
         "health", "health-tcp", "health-command", "health-interval", "health-timeout", "health-threshold",

@@ -76,6 +76,7 @@ pub(super) fn read_project(
     usage.check_env_files()?;
     context.block_on(tool.check_shell_overrides(&compose_files, &usage))?;
     let builds = flags.has("build");
+    let allowed = flags.items("allow-missing");
     if let Some(before) = before {
         let overwritten = overwritten_settings(client, before, &description)?;
         let is_file_known = recorded.is_some() && !origin.inherits_variables;
@@ -93,9 +94,18 @@ pub(super) fn read_project(
                 }
             }
         }
-        let allowed: Vec<&str> = flags.values("allow-missing").into_iter().flat_map(|list| list.split(',')).collect();
         usage.check_update(&UpdateFacts { recorded, overwritten: &overwritten, builds, allowed: &allowed })?;
     }
+    let required: BTreeSet<String> = flags.items("require-variables").into_iter().map(str::to_owned).collect();
+    let required = VariableSources { names: required.clone(), env_files: required, files: Vec::new() };
+    let facts = UpdateFacts { recorded: Some(&required), overwritten: &[], builds, allowed: &allowed };
+    usage.check_update(&facts).map_err(|failure| {
+        failure.hint(printable(&format!(
+            "Provide them in {}, the shell or the service's env_file. Only if the workload should run without them, \
+             remove them from required_variables",
+            files.describe()
+        )))
+    })?;
     let sources = usage.sources(recorded, builds);
     let current = recorded.cloned().unwrap_or_default();
     if can_record(client)? {

@@ -192,6 +192,10 @@ fn exported_file_names_the_variables_file() {
 
     shop.run("", "stop shop").done();
     shop.run("", "remove shop --yes").done();
+    shop.write("fleet/workloads/shop/.env.staging", "OTHER=1\n");
+    let rejected = shop.postroad("", "apply fleet --yes");
+    assert!(rejected.exit != 0 && rejected.text.contains("missing: DATABASE"), "{}", rejected.text);
+    shop.write("fleet/workloads/shop/.env.staging", "DATABASE=staging\n");
     shop.postroad("", "apply fleet --yes").done();
     assert_eq!(shop.echo("$URL"), "pg://staging");
     assert_eq!(shop.postroad("", "export fleet").done()["changed"], serde_json::json!([]));

@@ -89,6 +89,27 @@ pub(super) const OPTIONS: &[Entry] = &[
         .read(files),
     ),
     Entry::new(
+        "require-variables",
+        "NAME,...",
+        Kind::List,
+        "Reject a Compose project if one of these variables or env_file files supplies no value, even if the project \
+         has a default; separate them with commas",
+        |_| Vec::new(),
+        |_, _| Ok(()),
+    )
+    .rules(&[Rule::NeedsRestart])
+    .applies(is_project)
+    .key(
+        Key::new(
+            "required_variables",
+            KeyKind::Items,
+            "SECRET_KEY, DEBUG",
+            "With compose: the variables and env_file files that must supply a value, even if the project has a default.",
+            "a new cluster does not know which values the workload had, and would use the development defaults",
+        )
+        .read(|text| Ok(items(text))),
+    ),
+    Entry::new(
         "kind",
         "KIND",
         Kind::Choice(&KINDS),

@@ -70,6 +70,11 @@ impl Flags {
         self.0.values(flag)
     }
 
+    /// The values of a flag that takes lists with commas.
+    pub fn items(&self, flag: &str) -> Vec<&str> {
+        self.values(flag).into_iter().flat_map(|list| list.split(',')).collect()
+    }
+
     pub fn host(&self) -> Option<&str> {
         self.0.one("host")
     }
@@ -211,7 +216,7 @@ impl Flags {
     /// Rejects flags that are invalid for the workload.
     pub fn check(&self, name: &Name, spec: &WorkloadSpec) -> Result<(), Failure> {
         self.check_kind(name, spec.kind())?;
-        for flag in ["variables", "allow-missing"] {
+        for flag in ["variables", "require-variables", "allow-missing"] {
             if self.has(flag) && !self.has("compose") {
                 return Err(Failure::usage(format!("--{flag} applies only when a Compose project is read"))
                     .hint("Add --compose with the project's file, or remove the flag"));
@@ -256,7 +261,8 @@ impl Flags {
     pub fn refuse_restart(&self, name: &Name, spec: &WorkloadSpec) -> Result<(), Failure> {
         let needs_restart =
             |flag: &&str| TABLE.iter().any(|field| field.flag == *flag && field.rules.contains(&Rule::NeedsRestart));
-        let sources = ["image", "compose", "variables", "publish"].into_iter().filter(|flag| self.has(flag));
+        let sources =
+            ["image", "compose", "variables", "require-variables", "publish"].into_iter().filter(|flag| self.has(flag));
         export(spec).iter().map(|argument| argument.flag).chain(sources).find(needs_restart).map_or(Ok(()), |flag| {
             Err(Failure::usage(format!("--{flag} requires a restart, but adopt does not restart {name}"))
                 .hint(format!("Adopt it without --{flag}, then make that change with: postroad workload set {name}")))

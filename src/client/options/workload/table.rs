@@ -31,9 +31,9 @@ pub const REMOVAL_ORDER: &[&str] = &["on", "env", "from", "*", "link"];
 /// The order of the keys in the example file.
 #[rustfmt::skip]
 pub const FILE_ORDER: &[&str] = &[
-    "run", "on", "image", "kind", "compose", "variables", "service", "link", "host", "tie", "loopback", "mount",
-    "replicas", "mode", "port", "url", "health", "health-tcp", "health-command", "health-interval", "health-timeout",
-    "health-threshold", "health-start-period", "*", "memory", "cpu", "tasks",
+    "run", "on", "image", "kind", "compose", "variables", "require-variables", "service", "link", "host", "tie",
+    "loopback", "mount", "replicas", "mode", "port", "url", "health", "health-tcp", "health-command", "health-interval",
+    "health-timeout", "health-threshold", "health-start-period", "*", "memory", "cpu", "tasks",
 ];
 
 /// The order of the flags in exported commands, diffs and undo commands.
