@@ -93,6 +93,8 @@ pub struct LargeMount {
     pub local: PathBuf,
     /// The environment files and repositories to include, relative to `local`.
     pub included: BTreeSet<PathBuf>,
+    /// The paths on which the service mounts something else, relative to `local`.
+    pub mount_points: BTreeSet<PathBuf>,
     pub image: PinnedImage,
 }
 

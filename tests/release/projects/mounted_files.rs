@@ -138,6 +138,17 @@ fn files_that_a_fresh_clone_does_not_have_are_not_dropped_without_consent() {
 }
 
 #[test]
+fn nested_mount_works_from_a_checkout_without_its_directory() {
+    for more in ["true", PHOTO] {
+        let Some(env) = new_env(1) else { return };
+        let files = project(&env, "'./site:/www:ro', '/www/var/uploads'");
+        edit(&env, &format!("echo one >site/index.html; {more}"));
+        workload(&env, &format!("add shop {files} {SERVED}")).done();
+        assert_eq!(inside(&env, 0, "echo own >var/uploads/file; cat index.html var/uploads/file"), "one\nown");
+    }
+}
+
+#[test]
 fn fleet_checks_removed_files_before_any_change_and_asks_once() {
     let Some(env) = new_env(1) else { return };
     edit(&env, "git init --quiet; echo '*.key' >.gitignore; echo one | tee site/index.html site/tls.key");

@@ -112,7 +112,10 @@ impl Packer<'_> {
         if !is_required && !has_files {
             return Ok(());
         }
-        let included = self.included_paths(mount);
+        let mount_points = self.mount_points(mount);
+        // Mount points, and the files that the mount already has, are deployed even if they look like secrets.
+        let mut included = mount_points.clone();
+        included.extend(self.deployed.names(mount).into_iter().flatten().map(PathBuf::from));
         let unreadable = |mount: &Mount, error: &io::Error| {
             let hint = if error.kind() == io::ErrorKind::FileTooLarge {
                 "Build the files into the image, or copy them to the hosts and mount them by their absolute path"
@@ -121,7 +124,8 @@ impl Packer<'_> {
             };
             cannot_store(mount, &error.to_string()).hint(hint)
         };
-        let selection = Selection::read(&local, &included).map_err(|error| unreadable(mount, &error))?;
+        let mut selection = Selection::read(&local, &included).map_err(|error| unreadable(mount, &error))?;
+        selection.add_mount_points(&mount_points);
         let archive = selection.for_definition().map_err(|error| unreadable(mount, &error))?;
         if !archive.is_some_and(|archive| self.add_to_definition(mount, &archive)) {
             if !self.supports_file_images()? {
@@ -132,7 +136,7 @@ impl Packer<'_> {
             image.digest.trim_start_matches("sha256:").clone_into(&mut mount.source);
             mount.image = Some(image.clone());
             if self.files.large.iter().all(|other| other.image != image) {
-                self.files.large.push(LargeMount { local: local.clone(), included, image });
+                self.files.large.push(LargeMount { local: local.clone(), included, mount_points, image });
             }
         }
         if let Some(example) = selection.omitted.first().map(|path| path.display()) {
@@ -156,13 +160,10 @@ impl Packer<'_> {
         true
     }
 
-    /// Returns the paths to deploy even if they look like secrets: those that the mount already has, and those on which
-    /// the service mounts something else. An engine cannot create a mount point inside a read-only mount.
-    fn included_paths(&self, mount: &Mount) -> BTreeSet<PathBuf> {
+    /// Returns the paths inside a mount on which its service mounts something else.
+    fn mount_points(&self, mount: &Mount) -> BTreeSet<PathBuf> {
         let own = self.all.iter().map(|other| &other.mount).filter(|other| other.service == mount.service);
-        let mount_points = own.filter_map(|other| Path::new(&other.target).strip_prefix(&mount.target).ok());
-        let deployed = self.deployed.names(mount).into_iter().flatten().map(Path::new);
-        mount_points.chain(deployed).map(Path::to_owned).collect()
+        own.filter_map(|other| Path::new(&other.target).strip_prefix(&mount.target).ok()).map(Path::to_owned).collect()
     }
 
     fn supports_file_images(&self) -> Result<bool, Failure> {
@@ -213,13 +214,16 @@ pub(super) fn upload(context: &Context, draft: &Draft) -> Result<(), Failure> {
         hosts.retain(|host| Some(host.id) == pinned_on);
     }
     let progress = ProgressOutput::new(context.style, context.global.json);
-    for LargeMount { local, included, image } in &draft.config_files.large {
+    for LargeMount { local, included, mount_points, image } in &draft.config_files.large {
         let failed = |reason: &str| {
             Failure::failed("PUSH_FAILED", printable(&format!("could not pack {}: {reason}", local.display())))
                 .hint("No workload was changed. Fix the cause, and run the command again")
         };
         progress.line(printable(&format!("packing {}", local.display())));
-        let packed = Selection::read(local, included).and_then(|selection| pack::export(&selection));
+        let packed = Selection::read(local, included).and_then(|mut selection| {
+            selection.add_mount_points(mount_points);
+            pack::export(&selection)
+        });
         let exported = packed.map_err(|error| failed(&error.to_string()))?;
         if exported.image != *image {
             return Err(failed("its files changed while this command was running"));

@@ -43,6 +43,23 @@ impl Selection {
         Ok(Self { root: root.to_owned(), entries, omitted })
     }
 
+    /// Adds an empty directory for each of these relative paths that is missing. An engine cannot create a mount point
+    /// inside a read-only mount.
+    pub fn add_mount_points(&mut self, mount_points: &BTreeSet<PathBuf>) {
+        let root = self.entries[0].1.clone();
+        for mount_point in mount_points {
+            let mut parents_first: Vec<&Path> = mount_point.ancestors().collect();
+            parents_first.reverse();
+            for path in parents_first {
+                match self.entries.iter().find(|(relative, _)| relative == path) {
+                    Some((_, metadata)) if metadata.is_dir() => {}
+                    Some(_) => break,
+                    None => self.entries.push((path.to_owned(), root.clone())),
+                }
+            }
+        }
+    }
+
     /// Returns the relative paths of the files and symlinks. A mount of a single file has none.
     pub fn names(&self) -> BTreeSet<String> {
         let files = self.entries.iter().skip(1).filter(|(_, metadata)| !metadata.is_dir());
@@ -71,6 +88,18 @@ mod tests {
     use std::fs;
 
     use super::*;
+
+    #[test]
+    fn missing_mount_points_become_empty_directories() {
+        let root = tempfile::tempdir().unwrap();
+        fs::write(root.path().join("page"), "").unwrap();
+        let mut selection = Selection::read(root.path(), &BTreeSet::new()).unwrap();
+        selection.add_mount_points(&["", "page", "page/below", "var/uploads"].map(PathBuf::from).into());
+        let paths: Vec<_> =
+            selection.entries.iter().map(|(path, about)| (path.to_str().unwrap(), about.is_dir())).collect();
+        assert_eq!(paths, [("", true), ("page", false), ("var", true), ("var/uploads", true)]);
+        assert!(selection.for_definition().unwrap().is_some());
+    }
 
     #[test]
     fn repositories_and_environment_files_are_left_out_unless_included() {
