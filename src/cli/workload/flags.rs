@@ -72,8 +72,8 @@ fn sending_arguments() -> Vec<Arg> {
         ),
         switch("push").help("Upload the images from this machine's Docker. Only missing layers are transferred"),
         Arg::new("allow-missing").long("allow-missing").value_name("NAME,...").action(ArgAction::Append).help(
-            "Update a Compose project although these variables or env_file files no longer supply a value; separate \
-             them with commas",
+            "Update a Compose project although these variables or env_file files no longer supply a value, or mounted \
+             files that Git ignores are missing at these paths; separate them with commas",
         ),
     ]
 }

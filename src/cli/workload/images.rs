@@ -71,6 +71,7 @@ pub(super) fn resolve(
             confirm_start_first(draft, &mut description, flags, yes)?;
         }
         mounts::store_configs(context, &mut description, draft, before, None)?;
+        mounts::allow_missing(&mut draft.config_files, &flags.items("allow-missing"));
         draft.define(&description, flags, service_with_port)?;
         if flags.has("build") && !built.is_empty() {
             let platform = push::build_platform(&client, draft, flags, before)?;

@@ -52,7 +52,7 @@ use postroad_services::workload::docker::{
 };
 use serde::de::DeserializeOwned;
 
-pub(super) use self::config::store_configs;
+pub(super) use self::{config::store_configs, removals::allow_missing};
 use super::place::{HostCandidates, inherited_owner, is_remote};
 use crate::cli::{Context, confirm};
 

@@ -134,6 +134,10 @@ fn files_that_a_fresh_clone_does_not_have_are_not_dropped_without_consent() {
         assert_eq!(inside(&env, 0, "cat old tls.key"), "one\none");
         workload(&env, &format!("set shop {files} --yes")).done();
         assert_eq!(inside(&env, 0, "test ! -e old; cat tls.key"), "one");
+
+        edit(&env, "rm site/tls.key");
+        workload(&env, &format!("set shop {files} --yes --allow-missing ./other")).failed(3, "MOUNT_FILES_MISSING");
+        workload(&env, &format!("set shop {files} --yes --allow-missing site")).done();
     }
 }
 

@@ -6,7 +6,7 @@
 use std::{
     collections::{BTreeMap, BTreeSet},
     io::Write as _,
-    path::Path,
+    path::{Path, PathBuf},
     process::{Command, Stdio},
     thread,
 };
@@ -34,6 +34,9 @@ use crate::cli::passphrase;
 
 /// The size limit for a host's list of names. A mount has at most a million files.
 const NAMES_BYTES_MAX: usize = 256 << 20;
+
+/// Files and directories that tools leave behind on any machine. They are never the only copy of anything.
+const CLUTTER: [&str; 3] = [".DS_Store", "Thumbs.db", "__pycache__"];
 
 /// The `config` mounts of a workload's current revision.
 #[derive(Default)]
@@ -138,7 +141,8 @@ fn never_checked_out<'a>(root: &Path, missing: &[&'a String]) -> Vec<&'a String>
     let ignored = ignored_by_git(&root, &paths).unwrap_or_default();
     let is_lost = |file: &&String| {
         let [directory, path] = paths_of(file);
-        ignored.contains(&path) && !ignored.contains(&directory)
+        let is_clutter = file.split('/').any(|part| CLUTTER.contains(&part));
+        ignored.contains(&path) && !ignored.contains(&directory) && !is_clutter
     };
     missing.iter().copied().filter(is_lost).collect()
 }
@@ -158,6 +162,12 @@ fn ignored_by_git(root: &Path, paths: &BTreeSet<String>) -> Option<BTreeSet<Stri
     Some(String::from_utf8_lossy(&output.ok()?.stdout).split_terminator('\0').map(str::to_owned).collect())
 }
 
+/// Lets `--yes` remove the ignored files at or below the `allowed` paths, which are relative to the project.
+pub(in crate::cli::workload) fn allow_missing(files: &mut ConfigFiles, allowed: &[&str]) {
+    let plain = |path: &str| PathBuf::from(path.trim_start_matches("./"));
+    files.ignored.retain(|file| !allowed.iter().any(|path| !path.is_empty() && plain(file).starts_with(plain(path))));
+}
+
 /// Returns the lines that the user must confirm. Fails if they need a terminal, and the command will not prompt.
 pub(super) fn to_confirm(files: &ConfigFiles, yes: bool) -> Result<Vec<String>, Failure> {
     let mut lines = files.removed.clone();
@@ -171,8 +181,8 @@ pub(super) fn to_confirm(files: &ConfigFiles, yes: bool) -> Result<Vec<String>, 
     }
     let message = format!("this update would remove files that Git ignores and this checkout does not have: {ignored}");
     Err(Failure::refused("MOUNT_FILES_MISSING", message).hint(
-        "Copy the files into this checkout. If they are no longer needed, run this command in a terminal, without \
-         --yes, and confirm their removal",
+        "Copy the files into this checkout. If they are no longer needed, confirm their removal in a terminal, \
+         without --yes, or name them or their directory to workload set or workload apply with --allow-missing PATH",
     ))
 }
 
@@ -188,8 +198,11 @@ mod tests {
         for directory in ["site/build", "dist", "keys"] {
             fs::create_dir_all(project.path().join(directory)).unwrap();
         }
-        fs::write(project.path().join(".gitignore"), "*.key\ncerts/\nbuild/\n/dist/\nkeys/*\n!keys/.gitkeep\n")
-            .unwrap();
+        fs::write(
+            project.path().join(".gitignore"),
+            "*.key\n__pycache__/\ncerts/\nbuild/\n/dist/\nkeys/*\n!keys/.gitkeep\n",
+        )
+        .unwrap();
         let protected =
             |root: &str, file: &str| !never_checked_out(&project.path().join(root), &[&file.to_owned()]).is_empty();
         assert!(Command::new("git").args(["init", "--quiet"]).current_dir(&project).status().unwrap().success());
@@ -199,6 +212,7 @@ mod tests {
             ("site", ":odd*.key", true),
             ("keys", "signing", true),
             ("site", "old.html", false),
+            ("site", "lib/__pycache__/a.pyc", false),
             ("site", "build/assets/app-1a2b.js", false),
             ("dist", "app-1a2b.js", false),
         ] {
