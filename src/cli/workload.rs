@@ -4,6 +4,7 @@ mod adopt;
 mod adoptable;
 mod change;
 mod check;
+mod credentials;
 mod data;
 mod disable;
 pub(super) mod drain;

@@ -21,7 +21,7 @@ use postroad_host::output::progress::ProgressOutput;
 
 use super::{
     check::standby,
-    data, file,
+    credentials, data, file,
     flags::Sending,
     follow::{Follower, Following},
     give_back, images, mounts, other_data, secrets, text, urls,
@@ -336,9 +336,15 @@ pub(super) fn rollback(
     following: &Following,
 ) -> Result<Output, Failure> {
     let revision = if yes { revision } else { confirm_rollback(context, name, revision)? };
-    let note = present::history(&context.client()?, name)
-        .ok()
-        .and_then(|(history, _)| secrets::rollback_note(&history, revision.or(history.rollback_target)?));
+    let client = context.client()?;
+    let mut note = None;
+    let mut reverted = None;
+    if let Ok((history, _)) = present::history(&client, name)
+        && let Some(target) = revision.or(history.rollback_target)
+    {
+        note = secrets::rollback_note(&history, target);
+        reverted = credentials::reverted(&client, &history, target).unwrap_or_default();
+    }
     let mut response = context.change(Wanted::Revision(name, revision))?;
     if let Some(note) = note {
         ProgressOutput::new(context.style, context.global.json).line(note);
@@ -352,7 +358,7 @@ pub(super) fn rollback(
     if output.exit.is_none() && workload.rollouts.last().is_some_and(|last| last.has_failed && last.is_dismissed) {
         output.human.push_str("\nThe failure is acknowledged, and its alert is cleared");
     }
-    Ok(output.warn(accepted_warnings).warn(warning))
+    Ok(output.warn(accepted_warnings).warn(warning).warn(reverted))
 }
 
 /// Asks for confirmation if a rollback takes data away, opens a port, or switches to a previous value of a secret.
@@ -366,6 +372,9 @@ fn confirm_rollback(context: &Context, name: &Name, revision: Option<u32>) -> Re
     };
     let Some(target) = revision.or(history.rollback_target) else { return Ok(None) };
     if let Some(question) = other_data::rollback_question(&context.client()?, &history, target) {
+        confirm(false, &question)?;
+    }
+    if let Some(question) = credentials::reverted(&context.client()?, &history, target)? {
         confirm(false, &question)?;
     }
     // A script gets a warning with the result instead.

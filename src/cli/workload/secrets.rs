@@ -84,8 +84,8 @@ fn keeps_current_values(history: &WorkloadHistory, target: u32) -> bool {
 pub(super) fn rollback_note(history: &WorkloadHistory, target: u32) -> Option<String> {
     keeps_current_values(history, target).then(|| {
         format!(
-            "{} keeps its current secrets instead of the previous values of revision {target}, so the result has \
-             another revision number",
+            "{} keeps its current secrets from secret set instead of the previous values of revision {target}, so the \
+             result has another revision number",
             history.name
         )
     })

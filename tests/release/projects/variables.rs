@@ -261,3 +261,21 @@ fn workload_from_the_previous_release_keeps_its_values_before_and_after_the_leve
     shop.remove(".env.staging");
     shop.assert_rejected("", SET, ".env.staging, which does not exist");
 }
+
+#[test]
+fn rollback_to_previous_credentials_needs_confirmation() {
+    let Some(shop) = Project::new() else { return };
+    let web = "image: 'web:1', stop_grace_period: 1s, secrets: [pw], environment: ['API_KEY=$KEY', 'COLOR=$COLOR']";
+    shop.write("compose.yaml", &format!("services: {{ web: {{ {web} }} }}\nsecrets: {{ pw: {{ file: pw.txt }} }}\n"));
+    shop.write("pw.txt", "old");
+    shop.run("KEY=old COLOR=red", ADD).done();
+    shop.run("KEY=old COLOR=blue", SET).done();
+    shop.run("", "rollback shop").done();
+
+    shop.write("pw.txt", "new");
+    shop.run("KEY=new COLOR=red", SET).done();
+    let error = shop.run("", "rollback shop 1").failed(3, "NOT_CONFIRMED");
+    assert!(error.contains("API_KEY of web") && error.contains("the secret pw of web"), "{error}");
+    assert!(shop.run("", "rollback shop 1 --yes").json["warnings"].to_string().contains("API_KEY of web"));
+    assert_eq!(shop.echo("$API_KEY"), "old");
+}
