@@ -133,7 +133,8 @@ impl Draft {
                 let sharing = images.iter().filter(|(_, other)| other.reference == image.reference);
                 let policies = sharing.filter_map(|(service, _)| pulls.get(service).copied()).collect_set();
                 report(Progress::Pinning { reference: &image.reference, node: &host.node });
-                let pin = self.pin_by_policy(client, &host, image, &policies).or_else(|failure| {
+                let running = before.and_then(|before| before.images.get(service));
+                let pin = self.pin_by_policy(client, &host, image, &policies, running).or_else(|failure| {
                     let current = earlier.and_then(|earlier| earlier.images.get(service));
                     self.keep_pushed(
                         client,

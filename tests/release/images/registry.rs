@@ -124,6 +124,9 @@ fn image_that_a_host_once_pulled_is_looked_up_in_its_registry() {
 
     drop(registry);
     let error = deploy().failed(1, "IMAGE_NOT_CHECKED");
+    assert!(!error.contains("pull_policy") && !error.contains("@sha256:"), "the host's image is older: {error}");
+    let error =
+        env.hosts.cli(0, &format!("workload add other --image {name} --on ams-1")).failed(1, "IMAGE_NOT_CHECKED");
     assert!(error.contains(&format!("{REGISTRY}/shop@sha256:")), "{error}");
     // An image that was built on the host is not looked up.
     engine.load(&Image::web(&name, "local"));

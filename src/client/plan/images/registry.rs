@@ -21,20 +21,23 @@ impl Draft {
         host: &EngineHost,
         image: &UsedImage,
         policies: &BTreeSet<bool>,
+        running: Option<&PinnedImage>,
     ) -> Result<PinnedImage, Failure> {
         for is_pulled in policies {
             self.warnings.extend(follow_pull_policy(client, host, &image.reference, *is_pulled)?);
         }
         let pinned = pin_on(client, host, image)?;
-        if policies.is_empty() { self.follow_registry(client, host, pinned) } else { Ok(pinned) }
+        if policies.is_empty() { self.follow_registry(client, host, pinned, running) } else { Ok(pinned) }
     }
 
-    /// Looks an image up in its registry if the host only had an earlier pull of its tag.
+    /// Looks an image up in its registry if the host only had an earlier pull of its tag. `running` is the service's
+    /// current image.
     fn follow_registry(
         &mut self,
         client: &Client,
         host: &EngineHost,
         local: PinnedImage,
+        running: Option<&PinnedImage>,
     ) -> Result<PinnedImage, Failure> {
         let node = &host.node;
         let reference = &local.reference;
@@ -53,11 +56,7 @@ impl Draft {
             Ok(None) => "its registry does not have that image, or requires a login",
             Err(failure) if jobs::is_too_old(&failure) => "a node is too old to check its registry",
             Err(failure) if failure.code == "IMAGE_NOT_PINNED" => {
-                let hint = format!(
-                    "Try again when {node} can use the registry. To deploy the image that {node} already has, name it \
-                     {}, or set pull_policy: never in the Compose file",
-                    name_with_digest(&local)
-                );
+                let hint = unchecked_hint(node, &local, running);
                 return Err(Failure::failed("IMAGE_NOT_CHECKED", failure.message).hint(printable(&hint)));
             }
             Err(failure) => return Err(failure),
@@ -68,6 +67,22 @@ impl Draft {
         ));
         Ok(local)
     }
+}
+
+/// A deploy never moves the host's tag, so the `local` image may be older than the running one.
+fn unchecked_hint(node: &str, local: &PinnedImage, running: Option<&PinnedImage>) -> String {
+    let alternative = if running.is_some_and(|running| running.digest != local.digest) {
+        format!(
+            "{node} has another version under that name than the workload runs. Until then, workload set without \
+             --compose and --image changes other settings and keeps the images"
+        )
+    } else {
+        format!(
+            "To deploy the image that {node} already has, name it {}, or set pull_policy: never in the Compose file",
+            name_with_digest(local)
+        )
+    };
+    format!("Try again when {node} can use the registry. {alternative}")
 }
 
 /// Services and deploy keys recognize an image by its repository as the user wrote it.
