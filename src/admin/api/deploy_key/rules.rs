@@ -39,7 +39,7 @@ pub(super) fn serves_deploy(task: &Task, name: &Name, containers: &ContainerSpec
         | Task::Storage(StorageTask::Pull { reference } | StorageTask::PinFromRegistry { reference }) => {
             is_version_of_own(reference, containers)
         }
-        Task::Storage(StorageTask::ImageVolumes { images }) => {
+        Task::Storage(StorageTask::ImageVolumes { images } | StorageTask::ImagePaths { images }) => {
             images.values().all(|image| is_version_of_own(&image.reference, containers))
         }
         Task::Storage(StorageTask::Directory { workload }) => workload == name,

@@ -15,7 +15,6 @@ use postroad_api::{
 use postroad_cluster::{
     id::Name,
     printable::printable,
-    refusal::code,
     workload::container::{ContainerSpec, ONLY_SERVICE},
 };
 
@@ -172,7 +171,7 @@ fn read_images(
     };
     let mut layer = match inspect(before) {
         Ok(found) => Layer { before: found, after: inspect(after)? },
-        Err(failure) if jobs::is_too_old(&failure) || failure.code == code::NOT_ALLOWED.as_str() => {
+        Err(failure) if jobs::is_too_old(&failure) => {
             warnings.push(unchecked("its images", &failure.message));
             return Ok(Layer::default());
         }
