@@ -284,7 +284,7 @@ pub(crate) const ORDER: &[Order] = &[
             "fetch",
             "receive",
             "site",
-            "restore stage",
+            "restore rollback stage",
         ],
         why: "owner and standby know the same operations and index, and nothing of each other",
     },
