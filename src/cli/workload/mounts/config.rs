@@ -177,8 +177,7 @@ impl Packer<'_> {
     /// Handles a large mount on a cluster that cannot record file images yet.
     fn leave_as_data(&mut self, mount: &Mount, is_required: bool) -> Result<(), Failure> {
         let name = &mount.name;
-        let upgrade = "Upgrade all nodes, and then run postroad update confirm, or postroad node raise-level after a \
-                       manual upgrade";
+        let upgrade = "Upgrade all nodes, and then run: postroad update confirm";
         if is_required {
             let message = format!("{name} is too large to be config below format level {FILE_IMAGE_LEVEL}");
             return Err(Failure::refused(code::LEVEL_TOO_LOW.as_str(), printable(&message)).hint(upgrade));
