@@ -98,6 +98,19 @@ fn sent(workload: &Value) -> u64 {
 }
 
 #[test]
+fn name_of_pushed_image_is_not_looked_up_on_docker_hub() {
+    let Some(fleet) = FleetWithLaptop::new(&Setup::default()) else { return };
+    fleet.local().load(&Image::web("shop/web:1", "one"));
+    let file = "[workload]\nname = \"shop\"\nimage = \"shop/web:1\"\nprove_after_seconds = 0\n";
+    fs::write(fleet.local().path("shop.toml"), file).unwrap();
+    let pushed = fleet.cli("apply shop.toml --push --yes").done();
+
+    let again = fleet.cli("apply shop.toml --yes");
+    assert!(again.json["warnings"].to_string().contains("is not looked up there"), "{}", again.text);
+    assert_eq!(again.done()["spec"]["containers"], pushed["spec"]["containers"]);
+}
+
+#[test]
 fn push_sends_only_missing_layers_and_changes_no_tags_on_host() {
     let Some(fleet) = FleetWithLaptop::new(&Setup::default()) else { return };
     let first = Image::web("web:1", "one").noise(1, 3_000_000);

@@ -24,7 +24,7 @@ use postroad_core::collect::{self, Collect as _};
 use self::{
     definition::check_service,
     pinning::{pin_on, verify_digest},
-    pushed::{Push, exclude_unsuitable, push},
+    pushed::{Push, check_not_replaced, exclude_unsuitable, push},
     source::source,
 };
 pub use self::{
@@ -134,15 +134,11 @@ impl Draft {
                 let policies = sharing.filter_map(|(service, _)| pulls.get(service).copied()).collect_set();
                 report(Progress::Pinning { reference: &image.reference, node: &host.node });
                 let running = before.and_then(|before| before.images.get(service));
-                let pin = self.pin_by_policy(client, &host, image, &policies, running).or_else(|failure| {
-                    let current = earlier.and_then(|earlier| earlier.images.get(service));
-                    self.keep_pushed(
-                        client,
-                        &host,
-                        current.filter(|current| is_meant(current, &image.reference)),
-                        failure,
-                    )
-                })?;
+                let current = earlier.and_then(|earlier| earlier.images.get(service));
+                let current = current.filter(|current| is_meant(current, &image.reference));
+                let pin = check_not_replaced(client, &host, &image.reference, current, &policies)
+                    .and_then(|()| self.pin_by_policy(client, &host, image, &policies, running))
+                    .or_else(|failure| self.keep_pushed(client, &host, current, failure))?;
                 known.insert(image.reference.clone(), pin);
             }
             report(Progress::Pinned { service, image: &known[&image.reference] });

@@ -1,6 +1,6 @@
 //! Handles the images that the command uploads, which no registry can provide.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use postroad_api::{
     Failure,
@@ -49,6 +49,29 @@ impl Draft {
         ));
         Ok(image.clone())
     }
+}
+
+/// Fails if pinning `reference` would replace a pushed image with Docker Hub's image of that name. A local name such as
+/// `shop/web` may belong to a stranger there. `policies` are the services' pull policies, which take precedence.
+pub(super) fn check_not_replaced(
+    client: &Client,
+    host: &EngineHost,
+    reference: &str,
+    current: Option<&PinnedImage>,
+    policies: &BTreeSet<bool>,
+) -> Result<(), Failure> {
+    let was_pushed = current.is_some_and(|current| current.upstream.is_none());
+    let names_registry =
+        reference.split_once('/').is_some_and(|(first, _)| first == "localhost" || first.contains(['.', ':']));
+    if !was_pushed || names_registry || reference.contains('@') || !policies.is_empty() {
+        return Ok(());
+    }
+    if jobs::run::<Option<String>>(client, &host.node, Task::FindImage { reference: reference.to_owned() })?.is_some() {
+        return Ok(());
+    }
+    let message = format!("{reference} did not come from Docker Hub, so it is not looked up there");
+    let hint = format!("Add --build or --push. To use Docker Hub's image instead, name it docker.io/{reference}");
+    Err(Failure::failed("IMAGE_NOT_PINNED", printable(&message)).hint(printable(&hint)))
 }
 
 /// Drops the hosts that cannot run a pushed image. Only a registry can provide an image for other platforms.
