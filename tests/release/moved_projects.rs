@@ -165,7 +165,7 @@ fn rejects_data_that_cannot_be_copied_safely_with_reason() {
     home.run("test ! -e /srv/missing; ! docker volume inspect missing");
 
     // Such a container also prevents copies of a workload's data, but the workload keeps running.
-    home.run("docker run --detach --pull never --name writer -v blog_.db:/a web:1");
+    home.run("docker run --detach --pull never --name writer -v blog_.db:/a --entrypoint sleep web:1 600");
     cli(&env, "set blog --mode strict --on fra-1 --on par-1 --copy-every 1").done();
     env.hosts.until(0, "workload data blog", |data| data["troubles"].to_string().contains("the container writer"));
     cli(&env, "set blog --copy-every 300").done();
