@@ -66,6 +66,8 @@ async fn listen(client: &Client, wake: &watch::Sender<()>) -> Result<Infallible,
         ("event", "start"),
         ("event", "die"),
         ("event", "destroy"),
+        // Podman's name for `destroy`.
+        ("event", "remove"),
         ("event", "health_status"),
     ]);
     let mut events = client.stream(Request::get(format!("/events?{filter}"))).await?.patient();
