@@ -248,7 +248,20 @@ fn rollback_to_image_pruned_everywhere_fails_immediately_with_reason() {
     assert_eq!(env.hosts.cli(0, "workload exec web --on fra-1 -- cat /www/index.html").done()["stdout"], "two");
 }
 
-/// Deploys two versions on fra-1 and moves the workload to par-1, which never had the first image.
+fn has_old_image(env: &EngineEnv, host: usize) -> bool {
+    env.engine(host).run("docker images --format {{.Repository}}").contains("old")
+}
+
+fn prune_old_image(env: &EngineEnv, hosts: &[usize]) {
+    env.eventually("the first image is gone", || {
+        for host in hosts {
+            env.engine(*host).run("docker image prune --all --force");
+        }
+        hosts.iter().all(|host| !has_old_image(env, *host))
+    });
+}
+
+/// Deploys two versions on fra-1 and moves the workload to par-1, which also fetches the first image for a rollback.
 fn env_with_old_image_on_former_host() -> Option<EngineEnv> {
     let env = EngineEnv::fleet()?;
     env.engine(1).load(&Image::web("old:1", "one"));
@@ -262,6 +275,7 @@ fn env_with_old_image_on_former_host() -> Option<EngineEnv> {
         shown["status"]["copies"].as_array().is_some_and(|all| all.len() == 1 && all[0]["node"] == "par-1")
     });
     env.hosts.until(0, "workload exec web --on par-1 -- cat /www/index.html", |ended| ended["stdout"] == "two");
+    env.eventually("par-1 has the first image", || has_old_image(&env, 2));
     Some(env)
 }
 
@@ -275,12 +289,9 @@ fn assert_rollback_fails(env: &EngineEnv, reason: &str) {
 }
 
 #[test]
-fn a_rollback_fails_immediately_on_a_host_that_never_had_the_missing_image() {
+fn a_rollback_fails_immediately_if_the_current_and_the_former_host_have_lost_the_image() {
     let Some(env) = env_with_old_image_on_former_host() else { return };
-    env.eventually("the first image is gone", || {
-        let list = "docker image prune --all --force >/dev/null; docker images --format {{.Repository}}";
-        !env.engine(1).run(list).contains("old")
-    });
+    prune_old_image(&env, &[1, 2]);
     assert_rollback_fails(&env, "no host and no registry has this version of old:1");
 }
 
@@ -288,5 +299,6 @@ fn a_rollback_fails_immediately_on_a_host_that_never_had_the_missing_image() {
 fn a_rollback_fails_immediately_if_only_a_dead_host_has_the_image() {
     let Some(mut env) = env_with_old_image_on_former_host() else { return };
     env.power_off(1);
+    prune_old_image(&env, &[2]);
     assert_rollback_fails(&env, "no reachable host and no registry has this version of old:1");
 }
