@@ -90,7 +90,7 @@ pub(super) fn path_settings(definition: &[u8], mounts: &[Mount]) -> Option<Servi
     for (name, service) in contents["project"]["services"].as_object().into_iter().flatten() {
         found.insert(name.clone(), read(&service["environment"], &service["command"]));
     }
-    // A renamed service has no mounts yet, so those of all services count.
+    // A renamed service has no mounts yet, so the mounts of all services are used.
     let data: Vec<&str> = mounts.iter().filter(|mount| mount.is_lasting()).map(|mount| mount.target.as_str()).collect();
     for settings in found.values_mut() {
         settings.hide_outside(&data);

@@ -72,7 +72,7 @@ impl Images {
         let pulled = match pulling.await {
             Ok(pulled) => pulled,
             Err(error) if is_unknown_to_registry(&error) => return Ok(None),
-            // Docker Hub denies access to a repository that does not exist, as that of a local build.
+            // Docker Hub denies access to a repository that does not exist, such as the name of a local build.
             Err(error) if local_pin.upstream.is_none() && error.message.contains("denied") => return Ok(None),
             Err(error) => {
                 let message = format!("could not look up {name} in its registry: {error}");
